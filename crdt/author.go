@@ -9,6 +9,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/instancekey"
 	"github.com/formthefog/formation/crdt/stmt"
 )
@@ -33,7 +34,7 @@ type Author struct {
 	device  stmt.Key
 	actor   ActorID
 	counter uint64
-	bursts  map[DocID]uint64 // the last epoch that this Author began because of a burst
+	bursts  map[appspec.DocID]uint64 // the last epoch that this Author began because of a burst
 }
 
 // When an Author re-roots a document.
@@ -56,7 +57,7 @@ func NewAuthorFor(key ed25519.PrivateKey, owner stmt.Key, network stmt.NetworkID
 		Now: now, key: key, owner: owner,
 		// Use an open network: the peers check membership.
 		state:  NewState(network, stmt.Key{}, NewModel()),
-		bursts: map[DocID]uint64{},
+		bursts: map[appspec.DocID]uint64{},
 	}
 	if _, err := io.ReadFull(random, a.device[:]); err != nil {
 		return nil, fmt.Errorf("author: device: %w", err)
@@ -118,12 +119,12 @@ func (e keyRefusal) Error() string { return e.text }
 func (e keyRefusal) Unwrap() error { return e.kind }
 
 // Instances returns the owner's live instances that this Author knows, sorted by ID.
-func (a *Author) Instances() []Spec { return a.state.View().InstancesOf(a.owner) }
+func (a *Author) Instances() []appspec.Spec { return a.state.View().InstancesOf(a.owner) }
 
 // NextID returns the ID that Create would give spec now.
-func (a *Author) NextID(spec Spec) (string, error) {
+func (a *Author) NextID(spec appspec.Spec) (string, error) {
 	counter, err := a.nextCounter(spec)
-	return InstanceID(a.owner, a.device, counter).String(), err
+	return appspec.InstanceID(a.owner, a.device, counter).String(), err
 }
 
 // TakeIDs makes a give new instances the IDs that another Author would have given them. That one must create no more.
@@ -131,11 +132,11 @@ func (a *Author) TakeIDs(from *Author) { a.device, a.counter = from.device, from
 
 // Create creates an instance from spec; it ignores ID, Owner and Generation. Devices whose scopes let
 // them deploy it become delegates. Submit all returned statements together. Errors wrap ErrInvalid, ErrQuota or stmt.ErrTooLarge.
-func (a *Author) Create(spec Spec) (id string, raws [][]byte, err error) {
+func (a *Author) Create(spec appspec.Spec) (id string, raws [][]byte, err error) {
 	if err := a.requireOwnerKey(); err != nil {
 		return "", nil, err
 	}
-	if err := spec.validate(); err != nil {
+	if err := spec.Validate(); err != nil {
 		return "", nil, fmt.Errorf("create: %w", err)
 	}
 	if o := a.state.owners[a.owner]; o != nil && len(o.live) >= MaxInstances {
@@ -145,12 +146,12 @@ func (a *Author) Create(spec Spec) (id string, raws [][]byte, err error) {
 	if err != nil {
 		return "", nil, fmt.Errorf("create: %w", err)
 	}
-	doc := InstanceID(a.owner, a.device, counter)
+	doc := appspec.InstanceID(a.owner, a.device, counter)
 	if spec.Grant != nil {
 		spec.Grant = new(*spec.Grant)
 		spec.Grant.Key = instancekey.Derive(a.key, doc.String()).Public()
 	}
-	vals, err := spec.opsFrom(&Spec{})
+	vals, err := spec.OpsFrom(&appspec.Spec{})
 	if err != nil {
 		return "", nil, fmt.Errorf("create: %w", err)
 	}
@@ -183,8 +184,8 @@ func (a *Author) Create(spec Spec) (id string, raws [][]byte, err error) {
 // A delegate cannot re-root. It gets ErrNotOwner if the document is full, or if it changes
 // Delegates, Takeovers, the hosts or the partition contract. Other errors wrap ErrNotFound, ErrInvalid or
 // stmt.ErrTooLarge.
-func (a *Author) Set(id string, mutate func(*Spec)) (raws [][]byte, err error) {
-	doc, err := ParseDocID(id)
+func (a *Author) Set(id string, mutate func(*appspec.Spec)) (raws [][]byte, err error) {
+	doc, err := appspec.ParseDocID(id)
 	d := a.state.liveDoc(doc)
 	if err != nil || d == nil || d.owner != a.owner {
 		return nil, fmt.Errorf("set %s: %w", id, ErrNotFound)
@@ -193,26 +194,26 @@ func (a *Author) Set(id string, mutate func(*Spec)) (raws [][]byte, err error) {
 	if err != nil {
 		return nil, fmt.Errorf("set %s: %w", id, err)
 	}
-	old := &Spec{}
-	old.setValues(vals)
+	old := &appspec.Spec{}
+	old.SetValues(vals)
 	signed := old.Fallback
 	if err := d.mergeFallback(d.fillMetadata(old)); err != nil {
 		return nil, fmt.Errorf("set %s: %w", id, err)
 	}
-	spec := old.clone()
+	spec := old.Clone()
 	mutate(&spec)
 	if spec.Term = old.Term; !slices.Equal(spec.Voters, old.Voters) {
 		spec.Term++
 	}
-	if err := errors.Join(spec.validate(), checkGrantStays(old, &spec)); err != nil {
+	if err := errors.Join(spec.Validate(), appspec.CheckGrantStays(old, &spec)); err != nil {
 		return nil, fmt.Errorf("set %s: %w", id, err)
 	}
 	for _, k := range spec.Delegates {
 		if !slices.Contains(old.Delegates, k) && a.state.isDeviceRemoved(a.owner, k) {
-			return nil, fmt.Errorf("set %s: %w: device %s was removed permanently and needs a new key", id, ErrInvalid, k)
+			return nil, fmt.Errorf("set %s: %w: device %s was removed permanently and needs a new key", id, stmt.ErrInvalid, k)
 		}
 	}
-	ops, err := spec.opsFrom(old)
+	ops, err := spec.OpsFrom(old)
 	if err != nil {
 		return nil, fmt.Errorf("set %s: %w", id, err)
 	}
@@ -221,9 +222,9 @@ func (a *Author) Set(id string, mutate func(*Spec)) (raws [][]byte, err error) {
 	if len(ops) == 0 && slices.Equal(spec.Delegates, old.Delegates) && (len(d.rivals) == 0 || a.requireOwnerKey() != nil) {
 		return nil, nil
 	}
-	if !slices.ContainsFunc(ops, func(op Op) bool { return op.Key == keyFallback }) && fmt.Sprint(signed) != fmt.Sprint(old.Fallback) {
+	if !slices.ContainsFunc(ops, func(op appspec.Op) bool { return op.Key == appspec.KeyFallback }) && fmt.Sprint(signed) != fmt.Sprint(old.Fallback) {
 		old.Fallback = signed // this change joins the branches, so it signs the merged fallback
-		if ops, err = spec.opsFrom(old); err != nil {
+		if ops, err = spec.OpsFrom(old); err != nil {
 			return nil, fmt.Errorf("set %s: %w", id, err)
 		}
 	}
@@ -251,13 +252,13 @@ func sortedKeys(keys []stmt.Key) []stmt.Key {
 }
 
 // valuesAfter returns vals with ops applied and without the generation.
-func valuesAfter(vals, ops []Op) []Op {
-	out := append(make([]Op, 0, len(vals)+len(ops)+1), vals...) // newRoot adds one
-	out = slices.DeleteFunc(out, func(v Op) bool {
-		return v.Key == keyGeneration || slices.ContainsFunc(ops, func(op Op) bool { return op.Key == v.Key })
+func valuesAfter(vals, ops []appspec.Op) []appspec.Op {
+	out := append(make([]appspec.Op, 0, len(vals)+len(ops)+1), vals...) // newRoot adds one
+	out = slices.DeleteFunc(out, func(v appspec.Op) bool {
+		return v.Key == appspec.KeyGeneration || slices.ContainsFunc(ops, func(op appspec.Op) bool { return op.Key == v.Key })
 	})
 	for _, op := range ops {
-		if !isNull(op.Value) {
+		if !appspec.IsNull(op.Value) {
 			out = append(out, op)
 		}
 	}
@@ -266,7 +267,7 @@ func valuesAfter(vals, ops []Op) []Op {
 
 // nextStatement returns the unsigned change or root that turns old, the spec of d, into now, and its body. before are the
 // values of old, and ops the difference.
-func (a *Author) nextStatement(d *document, old, now *Spec, before, ops []Op) (st stmt.Statement, b specBody, err error) {
+func (a *Author) nextStatement(d *document, old, now *appspec.Spec, before, ops []appspec.Op) (st stmt.Statement, b specBody, err error) {
 	heads, delegates := d.headIDs(), now.Delegates
 	// Another Author of the owner may have removed a device that d still names.
 	left := slices.DeleteFunc(slices.Clone(delegates), func(k stmt.Key) bool { return a.state.isDeviceRemoved(a.owner, k) })
@@ -290,7 +291,7 @@ func (a *Author) nextStatement(d *document, old, now *Spec, before, ops []Op) (s
 		return st, b, err
 	}
 	mustReroot := d.proof != nil || len(heads) > stmt.MaxDeps || len(ops) > MaxOps || !slices.Equal(delegates, old.Delegates) ||
-		changesContract(ops)
+		appspec.NeedsOwner(ops)
 	quiet := d.order[len(d.order)-1].time <= a.Now().Add(-rerootQuiet).Unix()
 	switch {
 	case notOwner == nil && (mustReroot || len(d.rivals) > 0 || turnsAnyGuard(old, now) || a.Frugal || quiet || burst || len(d.order) >= RerootChanges || d.bytes >= RerootBytes):
@@ -300,7 +301,7 @@ func (a *Author) nextStatement(d *document, old, now *Spec, before, ops []Op) (s
 		return root, b, nil
 	case errors.Is(notOwner, ErrRevokedKey) && !isDelegate:
 		return st, b, notOwner
-	case notOwner != nil && (changesContract(ops) || !slices.Equal(delegates, old.Delegates)):
+	case notOwner != nil && (appspec.NeedsOwner(ops) || !slices.Equal(delegates, old.Delegates)):
 		return st, b, refuseKey(ErrNotOwner, "a change of hosts, delegates, voters, the partition contract, the grant, the fence, the networks, the domains, the privacy or the public chain, or a takeover, needs the owner's key, and %s is a limited key", stmt.KeyOf(a.key))
 	case notOwner != nil && (mustReroot || isOverruled || d.bytes > MaxDocBytes):
 		return st, b, refuseKey(ErrNotOwner, "the instance takes no such change from a limited key until its owner has changed it again, so this needs the owner's key")
@@ -336,11 +337,11 @@ func (a *Author) isBurst(d *document) bool {
 }
 
 // newRoot returns an unsigned root with vals, and its body. It takes ownership of vals.
-func (a *Author) newRoot(vals []Op, delegates []stmt.Key, device stmt.Key, counter, epoch, generation uint64, heads []stmt.ID) (st stmt.Statement, b specBody, err error) {
-	ops := append(markContract(vals, len(delegates) > 0), Op{Key: keyGeneration, Value: stmt.AppendUint(nil, generation)})
-	sortOps(ops)
+func (a *Author) newRoot(vals []appspec.Op, delegates []stmt.Key, device stmt.Key, counter, epoch, generation uint64, heads []stmt.ID) (st stmt.Statement, b specBody, err error) {
+	ops := append(appspec.MarkContract(vals, len(delegates) > 0), appspec.Op{Key: appspec.KeyGeneration, Value: stmt.AppendUint(nil, generation)})
+	appspec.SortOps(ops)
 	if len(ops) > MaxOps {
-		return st, b, fmt.Errorf("%w: %d keys, at most %d (environment and labels count one each)", ErrInvalid, len(ops), MaxOps)
+		return st, b, fmt.Errorf("%w: %d keys, at most %d (environment and labels count one each)", stmt.ErrInvalid, len(ops), MaxOps)
 	}
 	if err := checkDelegates(a.owner, delegates); err != nil {
 		return st, b, err
@@ -358,7 +359,7 @@ func (a *Author) Delete(id string) (raws [][]byte, err error) {
 	if err := a.requireOwnerKey(); err != nil {
 		return nil, err
 	}
-	doc, err := ParseDocID(id)
+	doc, err := appspec.ParseDocID(id)
 	if err != nil {
 		return nil, fmt.Errorf("delete %s: %w", id, ErrNotFound)
 	}
@@ -385,12 +386,12 @@ func (a *Author) NumDeletions() (n int) {
 
 // pageOf spreads an owner's instances of round 0 over 64 pages, each with its own owner statement.
 // Their tombstones take 21 bytes and stay forever; with pages, more than 20,000 of them fit.
-func pageOf(d DocID) byte { return d[0] >> 2 }
+func pageOf(d appspec.DocID) byte { return d[0] >> 2 }
 
 // signPage signs the page of doc in round 0, with doc listed as live or dead. The result subsumes
 // every statement about that page that this Author knows.
-func (a *Author) signPage(doc DocID, dead bool) ([]byte, error) {
-	page, deleted := map[DocID]bool{}, map[DocID]bool{}
+func (a *Author) signPage(doc appspec.DocID, dead bool) ([]byte, error) {
+	page, deleted := map[appspec.DocID]bool{}, map[appspec.DocID]bool{}
 	if o := a.state.owners[a.owner]; o != nil {
 		_, deleted = o.mergeInstances()
 		page, _ = o.listedIn(segmentOf(doc), 0)

@@ -8,6 +8,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/stmt"
 )
 
@@ -26,8 +27,8 @@ const (
 
 // listedIn returns the instances of a segment that the pages of one round list, and the number of those pages. The
 // value is true if one of them lists the instance as deleted.
-func (o *ownerState) listedIn(segment int, round uint64) (listed map[DocID]bool, pages int) {
-	listed = map[DocID]bool{}
+func (o *ownerState) listedIn(segment int, round uint64) (listed map[appspec.DocID]bool, pages int) {
+	listed = map[appspec.DocID]bool{}
 	for _, st := range o.stmts { // any order: a set
 		if st.round != round || st.pages&(0xff<<(8*segment)) == 0 {
 			continue
@@ -44,12 +45,12 @@ func (o *ownerState) listedIn(segment int, round uint64) (listed map[DocID]bool,
 
 // nextCounter returns the counter for a new instance. Outside round 0, its life depends on the nodes that report it to
 // Compact. So an app stays there while there is room, and a confidential instance always does.
-func (a *Author) nextCounter(spec Spec) (uint64, error) {
+func (a *Author) nextCounter(spec appspec.Spec) (uint64, error) {
 	o := a.state.owners[a.owner]
 	if !o.hasRounds() || spec.Grant != nil || a.Frugal {
 		return a.counter, nil
 	}
-	segment := segmentOf(InstanceID(a.owner, a.device, a.counter))
+	segment := segmentOf(appspec.InstanceID(a.owner, a.device, a.counter))
 	if spec.Labels[TasksLabel] == "" {
 		if listed, _ := o.listedIn(segment, 0); len(listed) < a.state.limits.roundZero {
 			return a.counter, nil
@@ -63,14 +64,14 @@ func (a *Author) nextCounter(spec Spec) (uint64, error) {
 	if round >= max(g.first, 1)+maxStoredRounds {
 		return 0, fmt.Errorf("%w: the list of deleted instances is full; try again when every node answers or is removed", ErrQuota)
 	}
-	for segmentOf(InstanceID(a.owner, a.device, round<<roundShift|a.counter)) != segment {
+	for segmentOf(appspec.InstanceID(a.owner, a.device, round<<roundShift|a.counter)) != segment {
 		a.counter++
 	}
 	return round<<roundShift | a.counter, nil
 }
 
 // roundOf returns the round in which an instance was created. isKnown is false without its document.
-func (a *Author) roundOf(id DocID) (round uint64, isKnown bool) {
+func (a *Author) roundOf(id appspec.DocID) (round uint64, isKnown bool) {
 	if d := a.state.docs.get(id); d != nil {
 		return d.counter >> roundShift, true
 	}
@@ -78,10 +79,10 @@ func (a *Author) roundOf(id DocID) (round uint64, isKnown bool) {
 }
 
 // listInstance signs and applies the pages that list an instance of that round as live or dead.
-func (a *Author) listInstance(doc DocID, round uint64, dead bool) ([][]byte, error) {
+func (a *Author) listInstance(doc appspec.DocID, round uint64, dead bool) ([][]byte, error) {
 	latest := a.state.owners[a.owner].segments()[segmentOf(doc)].latest
 	if round > 0 && (round <= latest || !dead) {
-		raws, err := a.signSegment(segmentOf(doc), max(round, latest), map[DocID]bool{doc: dead})
+		raws, err := a.signSegment(segmentOf(doc), max(round, latest), map[appspec.DocID]bool{doc: dead})
 		if !dead || !errors.Is(err, stmt.ErrTooLarge) {
 			return raws, err
 		}
@@ -96,7 +97,7 @@ func (a *Author) listInstance(doc DocID, round uint64, dead bool) ([][]byte, err
 // signSegment signs and applies a segment's page in its latest round, with changes. The page repeats the live instances
 // of earlier rounds, because older versions cannot read cutoffs. signSegment also joins the pages that concurrent
 // writers have left in earlier rounds.
-func (a *Author) signSegment(segment int, latest uint64, changes map[DocID]bool) (raws [][]byte, err error) {
+func (a *Author) signSegment(segment int, latest uint64, changes map[appspec.DocID]bool) (raws [][]byte, err error) {
 	o := a.state.owners[a.owner]
 	live, dead := o.live, o.dead
 	if o.over || o.closed {
@@ -125,7 +126,7 @@ func (a *Author) signSegment(segment int, latest uint64, changes map[DocID]bool)
 	return raws, nil
 }
 
-func bodyOfPage(isDead map[DocID]bool) (b ownerBody) {
+func bodyOfPage(isDead map[appspec.DocID]bool) (b ownerBody) {
 	for _, d := range slices.SortedFunc(maps.Keys(isDead), compareDocs) {
 		if isDead[d] {
 			b.Dead = append(b.Dead, d)
@@ -228,9 +229,9 @@ func (a *Author) cutOffSegment(segment int, nodes []*ownerState) (raws [][]byte,
 	}
 	first := common + 1 - openRounds
 	live, forgotten := o.mergeInstances()
-	maps.DeleteFunc(forgotten, func(d DocID, _ bool) bool { return segmentOf(d) != segment })
-	repeated := map[DocID]bool{} // deletions that must outlast a page that still lists the instance as live
-	for _, st := range o.stmts { // any order: sets
+	maps.DeleteFunc(forgotten, func(d appspec.DocID, _ bool) bool { return segmentOf(d) != segment })
+	repeated := map[appspec.DocID]bool{} // deletions that must outlast a page that still lists the instance as live
+	for _, st := range o.stmts {         // any order: sets
 		if st.round == 0 || st.round >= first {
 			for _, d := range st.body.Dead {
 				delete(forgotten, d)
@@ -245,7 +246,7 @@ func (a *Author) cutOffSegment(segment int, nodes []*ownerState) (raws [][]byte,
 			return nil, nil
 		}
 	}
-	maps.DeleteFunc(repeated, func(d DocID, _ bool) bool { return !forgotten[d] })
+	maps.DeleteFunc(repeated, func(d appspec.DocID, _ bool) bool { return !forgotten[d] })
 	cutoff := &cutoffBody{Segment: segment, Count: g.count + uint32(len(forgotten)-len(repeated))}
 	lasting, _ := o.listedIn(segment, 0)
 	for _, d := range slices.SortedFunc(maps.Keys(repeated), compareDocs) {

@@ -30,7 +30,7 @@ type baseReg struct {
 func (s *State) applyBase(st *stmt.Statement, read *Decoded) (bool, error) {
 	b := read.base
 	if b.Name == "" || len(b.Name) > stmt.MaxBaseName || b.CID == "" || len(b.CID) > stmt.MaxBaseName {
-		return false, fmt.Errorf("%w: base name or CID missing or too long", ErrInvalid)
+		return false, fmt.Errorf("%w: base name or CID missing or too long", stmt.ErrInvalid)
 	}
 	k := baseKey{st.Author, b.Name}
 	r := recOf(st)

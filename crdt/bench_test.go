@@ -6,6 +6,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/stmt"
 )
 
@@ -17,7 +18,7 @@ func manyInstances(b *testing.B, n int) (*world, [][]byte) {
 		w.admit(owner, stmt.RoleOwner)
 		a := w.author(owner, nil)
 		for i := range 100 {
-			_, raws, err := a.Create(Spec{
+			_, raws, err := a.Create(appspec.Spec{
 				Name: fmt.Sprintf("app-%d", i), Pack: testPack, Replicas: 3, VCPU: 1, MemoryBytes: 1 << 29, DiskBytes: 5 << 30,
 				Env: map[string]string{"PORT": "8080", "MODE": "production"}, Expose: []string{"8080/tcp"},
 			})

@@ -7,6 +7,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/internal/lists"
 )
@@ -216,8 +217,8 @@ const fullPage = 256
 
 // mergedPage returns the body of an owner statement that lists doc, and subsumes all statements about
 // instances that are not full. o may be nil. dead has all deleted instances.
-func (o *ownerState) mergedPage(doc DocID, dead map[DocID]bool) ownerBody {
-	all := map[DocID]bool{doc: dead[doc]}
+func (o *ownerState) mergedPage(doc appspec.DocID, dead map[appspec.DocID]bool) ownerBody {
+	all := map[appspec.DocID]bool{doc: dead[doc]}
 	if o != nil {
 		for _, st := range o.stmts { // any order: a set
 			if listed := slices.Concat(st.body.Live, st.body.Dead); len(listed) < fullPage && st.round == 0 {

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"slices"
 
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/internal/lists"
 )
@@ -46,7 +47,7 @@ type charge struct {
 	rec
 	cost  uint64
 	class chargeClass
-	doc   DocID
+	doc   appspec.DocID
 	name  string     // of a secret or base, or the ID of a rival
 	key   stmt.Key   // the owner in a claim, or the node in a vouch
 	index int        // the slot of a claim or publication, or a change's depth
@@ -86,7 +87,7 @@ func (s *State) fixedCost(key stmt.Key) uint64 {
 	return memberCost
 }
 
-func (s *State) rootClass(owner stmt.Key, id DocID) chargeClass {
+func (s *State) rootClass(owner stmt.Key, id appspec.DocID) chargeClass {
 	if o := s.owners[owner]; o != nil && o.live[id] {
 		return chargeListedRoot
 	}
@@ -154,7 +155,7 @@ func (s *State) chargeFor(st *stmt.Statement, read *Decoded) (add charge, replac
 			if c.class == chargeOwner {
 				return !c.page.opaque && add.page.covers(c.page)
 			}
-			return (c.class != chargeClaim || c.key == st.Author) && c.doc != DocID{} && slices.Contains(read.owner.Dead, c.doc)
+			return (c.class != chargeClaim || c.key == st.Author) && c.doc != appspec.DocID{} && slices.Contains(read.owner.Dead, c.doc)
 		}
 	case stmt.KindNode:
 		add.class, replaces = chargeNode, func(c charge) bool { return c.class == chargeClaim && c.isBefore(read.floor) }
@@ -207,7 +208,7 @@ func (s *State) dropCharged(key stmt.Key, c charge) {
 		old, _ := s.vouchers.get(key)
 		at := slices.IndexFunc(old.recs, func(r rec) bool { return r.id == c.id })
 		s.ids.drop(c.id)
-		s.setVoucher(voucher{Vouches{By: key, List: slices.Concat(old.List[:at], old.List[at+1:])}, slices.Concat(old.recs[:at], old.recs[at+1:])})
+		s.setVoucher(voucher{appspec.Vouches{By: key, List: slices.Concat(old.List[:at], old.List[at+1:])}, slices.Concat(old.recs[:at], old.recs[at+1:])})
 	case chargeListedRoot, chargeUnlistedRoot:
 		s.dropDoc(s.docs.get(c.doc))
 	case chargeSecret:

@@ -10,6 +10,7 @@ import (
 
 	"pgregory.net/rapid"
 
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/stmt"
 )
 
@@ -33,7 +34,7 @@ func TestBudgetsConverge(t *testing.T) {
 			budgets[pub(name)] = true
 		}
 		for i := range rapid.IntRange(0, 4).Draw(t, "vouches") {
-			w.must(SignVouch(keyOf("olga"), w.net, Vouch{Node: pub(fmt.Sprint("n", i%3)), Seq: uint64(i)}))
+			w.must(SignVouch(keyOf("olga"), w.net, appspec.Vouch{Node: pub(fmt.Sprint("n", i%3)), Seq: uint64(i)}))
 		}
 		for i := range rapid.IntRange(0, 4).Draw(t, "publications") {
 			w.publish("olga", i%3, uint64(i), []string{fallbackPack, ""}[i/3])
@@ -149,7 +150,7 @@ func (s stranger) submit(raws [][]byte, err error) error {
 func TestAnOwnerAtItsBudgetLosesNothingAndCanMakeRoom(t *testing.T) {
 	w := newWorld(t)
 	s := newStranger(w)
-	spec := Spec{Name: "web", Pack: testPack, Replicas: 1, SSHKeys: []string{strings.Repeat("k", 100)}, Env: map[string]string{"A": "1", "B": "2"}}
+	spec := appspec.Spec{Name: "web", Pack: testPack, Replicas: 1, SSHKeys: []string{strings.Repeat("k", 100)}, Env: map[string]string{"A": "1", "B": "2"}}
 	var ids []string
 	for {
 		before := s.node.Fingerprint()
@@ -169,7 +170,7 @@ func TestAnOwnerAtItsBudgetLosesNothingAndCanMakeRoom(t *testing.T) {
 	s.Author = w.author("sam", s.node.OwnerStatements(pub("sam")))
 	s.Frugal = true
 	for i := range 100 {
-		if err := s.submit(s.Set(ids[0], func(s *Spec) { s.Restart = uint64(i + 1) })); err != nil {
+		if err := s.submit(s.Set(ids[0], func(s *appspec.Spec) { s.Restart = uint64(i + 1) })); err != nil {
 			t.Fatalf("change %d: %v", i, err)
 		}
 	}
@@ -185,7 +186,7 @@ func TestDeletionsTakeLittleOfABudget(t *testing.T) {
 	s := newStranger(newWorld(t))
 	const deletions = 2*fullPage + 10
 	for range deletions {
-		id, raws, err := s.Create(Spec{Name: "task", Pack: testPack})
+		id, raws, err := s.Create(appspec.Spec{Name: "task", Pack: testPack})
 		if err := errors.Join(s.submit(raws, err), s.submit(s.Delete(id))); err != nil {
 			t.Fatal(err)
 		}
@@ -198,14 +199,14 @@ func TestDeletionsTakeLittleOfABudget(t *testing.T) {
 func TestADelegateChangesTheSpecOfAnOwnerWithABudget(t *testing.T) {
 	w := newWorld(t)
 	s := newStranger(w)
-	id, raws, err := s.Create(Spec{Name: "web", Pack: testPack, Delegates: []stmt.Key{pub("ci")}})
+	id, raws, err := s.Create(appspec.Spec{Name: "web", Pack: testPack, Delegates: []stmt.Key{pub("ci")}})
 	if err := s.submit(raws, err); err != nil {
 		t.Fatal(err)
 	}
 	for replicas := 1; replicas <= 3; replicas++ {
 		ci := w.delegate("ci", "sam", s.node.OwnerStatements(pub("sam")))
 		ci.Frugal = true
-		if err := s.submit(ci.Set(id, func(s *Spec) { s.Replicas = replicas })); err != nil {
+		if err := s.submit(ci.Set(id, func(s *appspec.Spec) { s.Replicas = replicas })); err != nil {
 			t.Fatal(err)
 		}
 	}
@@ -232,7 +233,7 @@ func TestANodeStopsClaimingBeforeItsBudgetIsFull(t *testing.T) {
 	publish(own.Node(s, Node{Holds: slices.Repeat([]string{testPack}, 96)}))
 	var claims []Claim
 	for i := range ClaimsWithin(DefaultBudget) + 1 {
-		claims = append(claims, Claim{Instance: InstanceID(pub("olga"), pub("dev"), uint64(i)).String(), Owner: pub("olga"), Pack: testPack, Reason: strings.Repeat("r", 256), SSHHostKey: strings.Repeat("k", 250)})
+		claims = append(claims, Claim{Instance: appspec.InstanceID(pub("olga"), pub("dev"), uint64(i)).String(), Owner: pub("olga"), Pack: testPack, Reason: strings.Repeat("r", 256), SSHHostKey: strings.Repeat("k", 250)})
 	}
 	publish(own.Claims(s, claims[2:]))
 	if isFull() {

@@ -7,6 +7,7 @@ import (
 	"unicode/utf8"
 	"unsafe"
 
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/internal/clip"
 	"github.com/formthefog/formation/internal/codes"
@@ -101,7 +102,7 @@ const (
 	// instance is deleted or the node raises its floor above it.
 	MaxClaimsPerNode = 4096
 	// MaxGeneration is the largest Claim.Generation, so that the next one cannot overflow.
-	MaxGeneration = maxCounter
+	MaxGeneration = appspec.MaxCounter
 	// Limits of the texts in a claim, in bytes. Some texts come from the guest, so an oversized claim
 	// is shrunk instead of refused, starting with the reason.
 	maxReason    = 256
@@ -111,33 +112,33 @@ const (
 // claimBody is the body of a claim statement. If Gone is set, it is a tombstone and the fields
 // after Gone are ignored, except Copy.
 type claimBody struct {
-	Instance       DocID      `cbor:"inst"`
-	Slot           int        `cbor:"slot"`
-	Owner          stmt.Key   `cbor:"owner"`
-	Gone           bool       `cbor:"gone,omitempty"`
-	Generation     uint64     `cbor:"gen,omitempty"`
-	Phase          sharedText `cbor:"phase,omitempty"`
-	Ready          bool       `cbor:"ready,omitempty"`
-	Reason         sharedText `cbor:"reason,omitempty"`
-	Code           claimCode  `cbor:"code,omitzero"`
-	Pack           sharedText `cbor:"pack,omitempty"`
-	Address        sharedText `cbor:"addr,omitempty"`
-	Address6       sharedText `cbor:"addr6,omitempty"`
-	MeshKey        sharedText `cbor:"mesh,omitempty"`
-	SSHHostKey     sharedText `cbor:"ssh,omitempty"`
-	Endpoint       sharedText `cbor:"endpoint,omitempty"`
-	Accel          sharedText `cbor:"accel,omitempty"`
-	Kernel         sharedText `cbor:"kernel,omitempty"`
-	SpecGeneration uint64     `cbor:"specgen,omitempty"`
-	StartedAt      int64      `cbor:"started,omitempty"`
-	ReadyAt        int64      `cbor:"readyat,omitempty"`
-	Home           claimHome  `cbor:"home,omitzero"`
-	Follows        claimFlag  `cbor:"follows,omitempty"`
-	MeshKeyProof   claimText  `cbor:"meshproof,omitempty"`
-	Disk           claimDisk  `cbor:"disk,omitempty"`
-	Asleep         claimFlag  `cbor:"asleep,omitempty"`
-	WokenBy        claimText  `cbor:"woken,omitempty"`
-	Written        claimText  `cbor:"wrote,omitempty"`
+	Instance       appspec.DocID `cbor:"inst"`
+	Slot           int           `cbor:"slot"`
+	Owner          stmt.Key      `cbor:"owner"`
+	Gone           bool          `cbor:"gone,omitempty"`
+	Generation     uint64        `cbor:"gen,omitempty"`
+	Phase          sharedText    `cbor:"phase,omitempty"`
+	Ready          bool          `cbor:"ready,omitempty"`
+	Reason         sharedText    `cbor:"reason,omitempty"`
+	Code           claimCode     `cbor:"code,omitzero"`
+	Pack           sharedText    `cbor:"pack,omitempty"`
+	Address        sharedText    `cbor:"addr,omitempty"`
+	Address6       sharedText    `cbor:"addr6,omitempty"`
+	MeshKey        sharedText    `cbor:"mesh,omitempty"`
+	SSHHostKey     sharedText    `cbor:"ssh,omitempty"`
+	Endpoint       sharedText    `cbor:"endpoint,omitempty"`
+	Accel          sharedText    `cbor:"accel,omitempty"`
+	Kernel         sharedText    `cbor:"kernel,omitempty"`
+	SpecGeneration uint64        `cbor:"specgen,omitempty"`
+	StartedAt      int64         `cbor:"started,omitempty"`
+	ReadyAt        int64         `cbor:"readyat,omitempty"`
+	Home           claimHome     `cbor:"home,omitzero"`
+	Follows        claimFlag     `cbor:"follows,omitempty"`
+	MeshKeyProof   claimText     `cbor:"meshproof,omitempty"`
+	Disk           claimDisk     `cbor:"disk,omitempty"`
+	Asleep         claimFlag     `cbor:"asleep,omitempty"`
+	WokenBy        claimText     `cbor:"woken,omitempty"`
+	Written        claimText     `cbor:"wrote,omitempty"`
 
 	Release claimRelease `cbor:"release,omitzero"`
 	Copy    *claimCopy   `cbor:"copy,omitempty"`
@@ -178,13 +179,13 @@ func (d *claimDisk) UnmarshalCBOR(b []byte) error {
 // the claims that name it. A claim with a false owner must not displace a true one before that.
 type claimKey struct {
 	node  stmt.Key
-	doc   DocID
+	doc   appspec.DocID
 	owner stmt.Key
 	slot  int
 }
 
 func EncodeClaim(c Claim, gone bool) ([]byte, error) {
-	doc, err := ParseDocID(c.Instance)
+	doc, err := appspec.ParseDocID(c.Instance)
 	if err != nil {
 		return nil, err
 	}
@@ -222,10 +223,10 @@ func EncodeClaim(c Claim, gone bool) ([]byte, error) {
 		out, err = stmt.Marshal(b)
 	}
 	if err != nil {
-		return nil, fmt.Errorf("%w: %w", ErrInvalid, err)
+		return nil, fmt.Errorf("%w: %w", stmt.ErrInvalid, err)
 	}
-	if len(out) > MaxClaim || c.Slot < 0 || c.Slot >= MaxReplicas || c.Owner.IsZero() {
-		return nil, fmt.Errorf("%w: claim of %d bytes on slot %d", ErrInvalid, len(out), c.Slot)
+	if len(out) > MaxClaim || c.Slot < 0 || c.Slot >= appspec.MaxReplicas || c.Owner.IsZero() {
+		return nil, fmt.Errorf("%w: claim of %d bytes on slot %d", stmt.ErrInvalid, len(out), c.Slot)
 	}
 	return out, nil
 }
@@ -241,14 +242,14 @@ func textOrEmpty(s string) sharedText {
 
 func decodeClaim(st *stmt.Statement) (*claimBody, error) {
 	if len(st.Body) > MaxClaim {
-		return nil, fmt.Errorf("%w: claim of %d bytes", ErrInvalid, len(st.Body))
+		return nil, fmt.Errorf("%w: claim of %d bytes", stmt.ErrInvalid, len(st.Body))
 	}
 	b, err := unmarshalBody[claimBody](st)
 	if err != nil {
 		return nil, err
 	}
-	if b.Slot < 0 || b.Slot >= MaxReplicas || b.Owner.IsZero() || b.Generation > MaxGeneration {
-		return nil, fmt.Errorf("%w: claim on slot %d with generation %d", ErrInvalid, b.Slot, b.Generation)
+	if b.Slot < 0 || b.Slot >= appspec.MaxReplicas || b.Owner.IsZero() || b.Generation > MaxGeneration {
+		return nil, fmt.Errorf("%w: claim on slot %d with generation %d", stmt.ErrInvalid, b.Slot, b.Generation)
 	}
 	return b, nil
 }
@@ -428,4 +429,15 @@ func setOrDelete[K comparable](m *overlayMap[K, claimList], k K, l claimList) {
 		return
 	}
 	m.set(k, l)
+}
+
+// claimText is a text that older claims lack. It reads a value of another type as none; see claimCode.
+type claimText string
+
+// UnmarshalCBOR implements cbor.Unmarshaler.
+func (p *claimText) UnmarshalCBOR(b []byte) error {
+	if stmt.Unmarshal(b, (*string)(p)) != nil {
+		*p = ""
+	}
+	return nil
 }

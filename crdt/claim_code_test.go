@@ -5,12 +5,13 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/internal/codes"
 )
 
 func claimWith(why codes.Why, text string) Claim {
-	c := Claim{Instance: DocID{1}.String(), Owner: pub("olga")}
+	c := Claim{Instance: appspec.DocID{1}.String(), Owner: pub("olga")}
 	c.SetReason(why, text)
 	return c
 }
@@ -64,7 +65,7 @@ func TestClaimWithAnInvalidCodeCountsByItsText(t *testing.T) {
 		7, "exited", []int{1}, map[string]any{"name": 7}, map[string]any{"name": "\x1b[2J"}, map[string]any{"name": strings.Repeat("a", 33)},
 		map[string]any{"name": "exited", "exit": 256}, map[string]any{"name": "exited", "exit": "x"},
 	} {
-		body, err := stmt.Marshal(map[string]any{"inst": DocID{1}, "slot": 0, "owner": pub("olga"), "reason": "stopping", "code": code})
+		body, err := stmt.Marshal(map[string]any{"inst": appspec.DocID{1}, "slot": 0, "owner": pub("olga"), "reason": "stopping", "code": code})
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -82,7 +83,7 @@ func TestClaimCarriesItsHome(t *testing.T) {
 		t.Errorf("%+v arrives as %+v: %v", c, b, err)
 	}
 	for _, wrong := range []any{7, "x", []int{1}, map[string]any{"node": 7}, map[string]any{"addr": "10.128.1.1"}, map[string]any{"node": pub("olga"), "addr": 7}} {
-		body, err := stmt.Marshal(map[string]any{"inst": DocID{1}, "slot": 0, "owner": pub("olga"), "home": wrong, "follows": wrong})
+		body, err := stmt.Marshal(map[string]any{"inst": appspec.DocID{1}, "slot": 0, "owner": pub("olga"), "home": wrong, "follows": wrong})
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -94,7 +95,7 @@ func TestClaimCarriesItsHome(t *testing.T) {
 
 func TestAnImpossibleDiskInAClaimIsUnknown(t *testing.T) {
 	for value, want := range map[any]uint64{5 << 30: 5 << 30, maxClaimDisk + 1: 0, -1: 0, "x": 0} {
-		body, err := stmt.Marshal(map[string]any{"inst": DocID{1}, "slot": 0, "owner": pub("olga"), "disk": value})
+		body, err := stmt.Marshal(map[string]any{"inst": appspec.DocID{1}, "slot": 0, "owner": pub("olga"), "disk": value})
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -123,7 +124,7 @@ func TestClaimTellsWhatItsReplicaHasWritten(t *testing.T) {
 		t.Errorf("a claim that does not know is %q", body)
 	}
 	for _, other := range []any{7, "much", []string{"data"}, strings.Repeat("x", 500)} {
-		body, err := stmt.Marshal(map[string]any{"inst": DocID{1}, "slot": 0, "owner": pub("olga"), "wrote": other})
+		body, err := stmt.Marshal(map[string]any{"inst": appspec.DocID{1}, "slot": 0, "owner": pub("olga"), "wrote": other})
 		if err != nil || decode(body) != "" {
 			t.Errorf("%.20v arrives as %q: %v", other, decode(body), err)
 		}

@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"slices"
 
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/internal/lists"
 )
@@ -112,7 +113,7 @@ type MoveResult struct {
 
 // Limits of a published Copy and MoveResult. A writer cuts longer lists and texts.
 const (
-	maxCopyPeers = 2 * MaxCopies
+	maxCopyPeers = 2 * appspec.MaxCopies
 	maxCopyText  = 120
 	// shortText is what remains of the texts of a claim that would not fit MaxClaim otherwise.
 	shortText = 24
@@ -158,7 +159,7 @@ func (c *Copy) encode(author stmt.Key) *claimCopy {
 	if out.Holder == author {
 		out.Holder = stmt.Key{}
 	}
-	out.Missing = out.Missing[:min(len(out.Missing), MaxCopies)]
+	out.Missing = out.Missing[:min(len(out.Missing), appspec.MaxCopies)]
 	out.Peers = slices.Clone(out.Peers[:min(len(out.Peers), maxCopyPeers)])
 	out.cutTexts(maxCopyText)
 	return &out
@@ -183,7 +184,7 @@ func (m *claimMove) UnmarshalCBOR(b []byte) error {
 }
 
 func (m MoveResult) encode() claimMove {
-	return claimMove{cutText(m.ID, MaxMoveID), cutReason(m.Failed, maxCopyText), cutReason(m.Restarted, maxCopyText)}
+	return claimMove{cutText(m.ID, appspec.MaxMoveID), cutReason(m.Failed, maxCopyText), cutReason(m.Restarted, maxCopyText)}
 }
 
 // shrink removes the least important detail of a copy or a move, and reports whether there was one.

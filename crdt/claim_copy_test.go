@@ -6,6 +6,7 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/stmt"
 )
 
@@ -29,7 +30,7 @@ func roundTrip(t *testing.T, c Claim) Claim {
 }
 
 func TestClaimCarriesItsCopyAndMove(t *testing.T) {
-	base := Claim{Node: pub("n1"), Instance: DocID{1}.String(), Owner: pub("olga")}
+	base := Claim{Node: pub("n1"), Instance: appspec.DocID{1}.String(), Owner: pub("olga")}
 	holder, standby := base, base
 	holder.Phase, holder.Copy, holder.Move = ClaimRunning, holderPart(2, "its disk is full"), MoveResult{ID: "m1", Failed: "no room"}
 	standby.CopyOnly, standby.Copy = true, &Copy{Origin: 7, Epoch: 9, Holder: pub("n2"), Waits: "no majority", Missing: []stmt.Key{pub("n2")}, NeedsOwner: true}
@@ -49,14 +50,14 @@ func TestClaimCarriesItsCopyAndMove(t *testing.T) {
 func TestClaimWithCopyFitsItsLimit(t *testing.T) {
 	long := strings.Repeat("x", 300)
 	c := Claim{
-		Node: pub("n1"), Instance: DocID{1}.String(), Owner: pub("olga"), Generation: 9, Phase: ClaimUnhealthy, Reason: long, Pack: long[:59],
+		Node: pub("n1"), Instance: appspec.DocID{1}.String(), Owner: pub("olga"), Generation: 9, Phase: ClaimUnhealthy, Reason: long, Pack: long[:59],
 		Address: long[:15], Address6: long[:39], MeshKey: long[:44], SSHHostKey: long[:80], Accel: "kvm", SpecGeneration: 300, StartedAt: 1 << 31, ReadyAt: 1 << 31,
-		Home: Home{pub("n2"), long[:15], long[:39]}, Follows: true, Copy: holderPart(MaxCopies-1, ""),
+		Home: Home{pub("n2"), long[:15], long[:39]}, Follows: true, Copy: holderPart(appspec.MaxCopies-1, ""),
 	}
 	if got := roundTrip(t, c); !reflect.DeepEqual(got.Copy, c.Copy) || got.Reason == "" {
 		t.Errorf("a usual claim with all standbys arrives as %+v", got)
 	}
-	c.Copy, c.Move, c.Release = holderPart(3*MaxCopies, long), MoveResult{ID: long[:MaxMoveID], Failed: long}, ReleaseState{Trial: 300, Undone: long}
+	c.Copy, c.Move, c.Release = holderPart(3*appspec.MaxCopies, long), MoveResult{ID: long[:appspec.MaxMoveID], Failed: long}, ReleaseState{Trial: 300, Undone: long}
 	if got := roundTrip(t, c); !got.Copy.Holds || len(got.Copy.Peers) < 2 || got.Move.ID != c.Move.ID || got.Move.Failed == "" || got.Release.Undone == "" {
 		t.Errorf("the largest claim arrives as %+v", got)
 	}
@@ -67,7 +68,7 @@ func TestClaimWithCopyFitsItsLimit(t *testing.T) {
 
 func TestClaimWithAMalformedCopyIsAccepted(t *testing.T) {
 	for _, wrong := range []any{nil, 7, "x", []int{1}, map[string]any{"origin": "x", "id": 1}, map[string]any{"origin": 1, "gen": uint64(math.MaxUint64)}, map[string]any{"origin": 1, "peers": 7}} {
-		body, err := stmt.Marshal(map[string]any{"inst": DocID{1}, "slot": 0, "owner": pub("olga"), "copy": wrong, "move": wrong})
+		body, err := stmt.Marshal(map[string]any{"inst": appspec.DocID{1}, "slot": 0, "owner": pub("olga"), "copy": wrong, "move": wrong})
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -86,7 +87,7 @@ func TestStandbyIsAmongCopiesButNotClaims(t *testing.T) {
 	w.admit("olga", stmt.RoleOwner)
 	w.admit("n1", stmt.RoleNode)
 	id, _ := w.signedRoot("olga", map[string]any{"name": "db"})
-	body, err := stmt.Marshal(ownerBody{Live: []DocID{id}})
+	body, err := stmt.Marshal(ownerBody{Live: []appspec.DocID{id}})
 	w.register("olga", stmt.KindOwner, 0, 0, body, err)
 	s := w.state()
 	applyAll(s, w.raws)
@@ -115,7 +116,7 @@ func TestStandbyIsAmongCopiesButNotClaims(t *testing.T) {
 
 func TestAClaimCutsItsReasonsBetweenWords(t *testing.T) {
 	long := strings.Repeat("database ", 50)
-	got := roundTrip(t, Claim{Node: pub("n1"), Instance: DocID{1}.String(), Owner: pub("olga"), Reason: long, Release: ReleaseState{Trial: 1, Undone: long}})
+	got := roundTrip(t, Claim{Node: pub("n1"), Instance: appspec.DocID{1}.String(), Owner: pub("olga"), Reason: long, Release: ReleaseState{Trial: 1, Undone: long}})
 	for _, text := range []string{got.Reason, got.Release.Undone} {
 		if !strings.HasSuffix(text, " database…") {
 			t.Errorf("got %q", text)

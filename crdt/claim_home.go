@@ -43,6 +43,6 @@ type claimFlag bool
 
 // UnmarshalCBOR never fails.
 func (f *claimFlag) UnmarshalCBOR(b []byte) error {
-	*f = string(b) == cborTrue
+	*f = string(b) == "\xf5" // true
 	return nil
 }

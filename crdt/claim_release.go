@@ -1,6 +1,9 @@
 package crdt
 
-import "github.com/formthefog/formation/crdt/stmt"
+import (
+	"github.com/formthefog/formation/crdt/appspec"
+	"github.com/formthefog/formation/crdt/stmt"
+)
 
 // ReleaseState is the part of a claim that tells how a replica fares with a new release.
 type ReleaseState struct {
@@ -48,4 +51,24 @@ func (r *claimRelease) UnmarshalCBOR(b []byte) error {
 func (r ReleaseState) encode() claimRelease {
 	r.Undone, r.NextKey = cutReason(r.Undone, MaxUndone), string(textOrEmpty(r.NextKey))
 	return claimRelease(r)
+}
+
+// IsOnTrial reports whether the replica of a claim has yet to become ready with the spec's release,
+// and so may return to the fallback or has done so.
+func (c *Claim) IsOnTrial(s *appspec.Spec) bool {
+	return s.Fallback.From != 0 && (c.Release.Trial == s.Fallback.From || c.SpecGeneration < s.Fallback.From) && s.HasFallback()
+}
+
+// WhyUndone returns why the replica of a claim has given up the spec's release, or "" if it has not.
+func (c *Claim) WhyUndone(s *appspec.Spec) string {
+	if c.Release.Undone == "" || c.Release.Trial != s.Fallback.From || !s.HasFallback() {
+		return ""
+	}
+	return c.Release.Undone
+}
+
+// AwaitsRestore reports whether the spec names a restore that the replica of a claim has not finished.
+func (c *Claim) AwaitsRestore(s *appspec.Spec) bool {
+	r, named := s.Restores[c.Slot]
+	return named && c.Release.Restored != r.Tag()
 }

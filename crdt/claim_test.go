@@ -7,6 +7,7 @@ import (
 	"time"
 	"unsafe"
 
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/stmt"
 )
 
@@ -16,7 +17,7 @@ func TestFloor(t *testing.T) {
 	w.admit("n1", stmt.RoleNode)
 	w.admit("n2", stmt.RoleNode)
 	claim := func(node string, epoch, seq uint64, inst byte, gone bool) []byte {
-		return w.claim(node, epoch, seq, Claim{Instance: DocID{inst}.String(), Owner: pub("olga"), Phase: ClaimRunning}, gone)
+		return w.claim(node, epoch, seq, Claim{Instance: appspec.DocID{inst}.String(), Owner: pub("olga"), Phase: ClaimRunning}, gone)
 	}
 	old, grave, again, later, other := claim("n1", 2, 3, 1, false), claim("n1", 2, 4, 2, true), claim("n1", 2, 5, 3, false), claim("n1", 3, 1, 4, false), claim("n2", 1, 1, 1, false)
 	low, high := w.floored("n1", 2, 2, Node{Version: "low"}, Version{Epoch: 2, Seq: 1}), w.floored("n1", 2, 6, Node{Version: "high"}, Version{Epoch: 2, Seq: 5})

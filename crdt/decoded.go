@@ -3,6 +3,7 @@ package crdt
 import (
 	"fmt"
 
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/stmt"
 )
 
@@ -16,7 +17,7 @@ type Decoded struct {
 
 	spec   *specBody
 	change Change
-	root   *Spec // the spec, if the statement is a root
+	root   *appspec.Spec // the spec, if the statement is a root
 
 	node  *Node
 	floor Version
@@ -25,7 +26,7 @@ type Decoded struct {
 	secret      *secretBody
 	record      *recordBody
 	base        *stmt.BaseBody
-	vouch       *Vouch
+	vouch       *appspec.Vouch
 	publication *Publication
 	sealed      *Sealed
 }
@@ -54,8 +55,8 @@ func DecodeBody(st *stmt.Statement) *Decoded {
 		r.sealed, r.err = decodeSealed(st)
 	case stmt.KindSpec:
 		if r.spec, r.change, r.err = decodeSpec(st); r.err == nil && r.spec.isRoot() {
-			r.root = &Spec{}
-			r.root.setValues(r.change.rootValues())
+			r.root = &appspec.Spec{}
+			r.root.SetValues(r.change.rootValues())
 		}
 	}
 	return r
@@ -65,7 +66,7 @@ func DecodeBody(st *stmt.Statement) *Decoded {
 func unmarshalBody[T any](st *stmt.Statement) (*T, error) {
 	var b T
 	if err := stmt.Unmarshal(st.Body, &b); err != nil {
-		return nil, fmt.Errorf("%w: %w", ErrInvalid, err)
+		return nil, fmt.Errorf("%w: %w", stmt.ErrInvalid, err)
 	}
 	return &b, nil
 }

@@ -8,6 +8,7 @@ import (
 
 	"pgregory.net/rapid"
 
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/stmt"
 )
 
@@ -17,13 +18,13 @@ func delegated(t *testing.T) (w *world, a *Author, id string, change []byte) {
 	w = newWorld(t)
 	w.admit("olga", stmt.RoleOwner)
 	a = w.author("olga", nil)
-	id, raws, err := a.Create(Spec{Name: "hello", Replicas: 1, Delegates: []stmt.Key{pub("dee")}})
+	id, raws, err := a.Create(appspec.Spec{Name: "hello", Replicas: 1, Delegates: []stmt.Key{pub("dee")}})
 	if err != nil {
 		t.Fatal(err)
 	}
 	w.raws = append(w.raws, raws...)
 	d := w.delegate("dee", "olga", w.raws)
-	set, err := d.Set(id, func(s *Spec) { s.Replicas = 3 })
+	set, err := d.Set(id, func(s *appspec.Spec) { s.Replicas = 3 })
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -84,13 +85,16 @@ func TestDelegate(t *testing.T) {
 		want  error
 	}{
 		{"a stranger's change", "eve", 1, another, stmt.ErrAuthority},
-		{"a delegate's root", "dee", 2, func(b *specBody) { b.Root = stmt.ID{} }, ErrInvalid},
-		{"a delegate's change that adds delegates", "dee", 1, func(b *specBody) { b.Delegates = []stmt.Key{pub("eve")} }, ErrInvalid},
-		{"a delegate's change of the voters", "dee", 1, func(b *specBody) { b.Actor[0]++; b.Ops = []Op{{Key: keyVoters, Value: []byte{0xf6}}} }, ErrInvalid},
-		{"a delegate's change of the contract", "dee", 1, func(b *specBody) { b.Actor[0]++; b.Ops = []Op{{Key: keyPartition, Value: []byte{0xf6}}} }, ErrInvalid},
-		{"a delegate's takeover", "dee", 1, func(b *specBody) { b.Actor[0]++; b.Ops = []Op{{Key: prefixTakeover + "0", Value: []byte{0xf6}}} }, ErrInvalid},
-		{"a delegate's change of the term", "dee", 1, func(b *specBody) { b.Actor[0]++; b.Ops = append([]Op{{Key: keyTerm, Value: []byte{1}}}, b.Ops...) }, ErrInvalid},
-		{"the owner as its own delegate", "olga", 1, another, ErrInvalid},
+		{"a delegate's root", "dee", 2, func(b *specBody) { b.Root = stmt.ID{} }, stmt.ErrInvalid},
+		{"a delegate's change that adds delegates", "dee", 1, func(b *specBody) { b.Delegates = []stmt.Key{pub("eve")} }, stmt.ErrInvalid},
+		{"a delegate's change of the voters", "dee", 1, func(b *specBody) { b.Actor[0]++; b.Ops = []appspec.Op{{Key: "voters", Value: []byte{0xf6}}} }, stmt.ErrInvalid},
+		{"a delegate's change of the contract", "dee", 1, func(b *specBody) { b.Actor[0]++; b.Ops = []appspec.Op{{Key: "partition", Value: []byte{0xf6}}} }, stmt.ErrInvalid},
+		{"a delegate's takeover", "dee", 1, func(b *specBody) { b.Actor[0]++; b.Ops = []appspec.Op{{Key: "takeover/0", Value: []byte{0xf6}}} }, stmt.ErrInvalid},
+		{"a delegate's change of the term", "dee", 1, func(b *specBody) {
+			b.Actor[0]++
+			b.Ops = append([]appspec.Op{{Key: "term", Value: []byte{1}}}, b.Ops...)
+		}, stmt.ErrInvalid},
+		{"the owner as its own delegate", "olga", 1, another, stmt.ErrInvalid},
 		{"a change that names a non-member as owner", "dee", 1, func(b *specBody) { b.Owner = pub("eve") }, ErrNotMember},
 		{"an old epoch", "dee", 0, another, ErrStale},
 	} {
@@ -102,7 +106,7 @@ func TestDelegate(t *testing.T) {
 
 	// The next root ends the delegation unless it lists dee again.
 	a := w.author("olga", append(w.raws, change))
-	raws, err := a.Set(id, func(s *Spec) { s.Replicas, s.Delegates = 4, nil })
+	raws, err := a.Set(id, func(s *appspec.Spec) { s.Replicas, s.Delegates = 4, nil })
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -125,19 +129,19 @@ func TestDelegateNeedsTheOwner(t *testing.T) {
 	w, a, id, _ := delegated(t)
 	d := w.delegate("dee", "olga", w.raws)
 	for name, do := range map[string]func() error{
-		"create": func() error { _, _, err := d.Create(Spec{Name: "mine"}); return err },
+		"create": func() error { _, _, err := d.Create(appspec.Spec{Name: "mine"}); return err },
 		"delete": func() error { _, err := d.Delete(id); return err },
 		"delegates": func() error {
-			_, err := d.Set(id, func(s *Spec) { s.Delegates = append(s.Delegates, pub("eve")) })
+			_, err := d.Set(id, func(s *appspec.Spec) { s.Delegates = append(s.Delegates, pub("eve")) })
 			return err
 		},
 		"voters": func() error {
-			_, err := d.Set(id, func(s *Spec) { s.Partition, s.Voters = PartitionFence, []stmt.Key{pub("n1")} })
+			_, err := d.Set(id, func(s *appspec.Spec) { s.Partition, s.Voters = appspec.PartitionFence, []stmt.Key{pub("n1")} })
 			return err
 		},
 		"a full document": func() error {
 			for i := range 2000 {
-				if _, err := d.Set(id, func(s *Spec) { s.Env = map[string]string{"A": fmt.Sprintf("%03000d", i)} }); err != nil {
+				if _, err := d.Set(id, func(s *appspec.Spec) { s.Env = map[string]string{"A": fmt.Sprintf("%03000d", i)} }); err != nil {
 					return err
 				}
 			}
@@ -148,7 +152,7 @@ func TestDelegateNeedsTheOwner(t *testing.T) {
 			t.Errorf("%s: %v", name, err)
 		}
 	}
-	if _, err := w.delegate("eve", "olga", w.raws).Set(id, func(s *Spec) { s.Replicas = 9 }); !errors.Is(err, stmt.ErrAuthority) {
+	if _, err := w.delegate("eve", "olga", w.raws).Set(id, func(s *appspec.Spec) { s.Replicas = 9 }); !errors.Is(err, stmt.ErrAuthority) {
 		t.Errorf("a change by a key that is not a delegate: got %v, want ErrAuthority", err)
 	}
 	many := make([]stmt.Key, MaxDelegates+1)
@@ -156,18 +160,18 @@ func TestDelegateNeedsTheOwner(t *testing.T) {
 		many[i] = stmt.Key{byte(i + 1)}
 	}
 	for name, keys := range map[string][]stmt.Key{"too many": many, "the owner": {pub("olga")}, "nobody": {{}}} {
-		if _, err := a.Set(id, func(s *Spec) { s.Delegates = keys }); !errors.Is(err, ErrInvalid) {
+		if _, err := a.Set(id, func(s *appspec.Spec) { s.Delegates = keys }); !errors.Is(err, stmt.ErrInvalid) {
 			t.Errorf("%s: %v", name, err)
 		}
 	}
 	// The owner re-roots the full document, and dee remains a delegate.
 	a = w.author("olga", d.state.OwnerStatements(pub("olga")))
-	raws, err := a.Set(id, func(s *Spec) { s.Replicas = 2 })
+	raws, err := a.Set(id, func(s *appspec.Spec) { s.Replicas = 2 })
 	if err != nil {
 		t.Fatal(err)
 	}
 	d = w.delegate("dee", "olga", append(w.raws, raws...))
-	if _, err := d.Set(id, func(s *Spec) { s.Replicas = 5 }); err != nil {
+	if _, err := d.Set(id, func(s *appspec.Spec) { s.Replicas = 5 }); err != nil {
 		t.Errorf("the delegate cannot change the instance after a re-root: %v", err)
 	}
 }
@@ -194,7 +198,7 @@ func TestStrangersDoNotFillPending(t *testing.T) {
 		t.Fatalf("%d statements are pending, want maxPendingDelegated", s.Pending())
 	}
 	a := w.author("olga", w.raws)
-	own, err := a.Set(id, func(s *Spec) { s.Region = "eu" })
+	own, err := a.Set(id, func(s *appspec.Spec) { s.Region = "eu" })
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -212,7 +216,7 @@ func TestDelegateEquivocates(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		raws, err := d.Set(id, func(s *Spec) { s.Replicas = replicas })
+		raws, err := d.Set(id, func(s *appspec.Spec) { s.Replicas = replicas })
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -225,7 +229,7 @@ func TestDelegateEquivocates(t *testing.T) {
 		if got, _ := s.View().Instance(id); !got.Frozen || got.Replicas != 1 {
 			t.Fatalf("the document is not frozen at its root after the equivocation: %+v", got)
 		}
-		raws, err := w.author("olga", s.OwnerStatements(pub("olga"))).Set(id, func(s *Spec) { s.Delegates = nil })
+		raws, err := w.author("olga", s.OwnerStatements(pub("olga"))).Set(id, func(s *appspec.Spec) { s.Delegates = nil })
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -249,7 +253,7 @@ func TestRemovedDeviceChangesNothing(t *testing.T) {
 		all = append(all, raws...)
 		return raws
 	}
-	after := sign(d.Set(id, func(s *Spec) { s.Replicas = 7 }))
+	after := sign(d.Set(id, func(s *appspec.Spec) { s.Replicas = 7 }))
 	sign(a.SetDevice(Device{Key: pub("dee")}))
 	sign(a.RemoveDevice(pub("dee")))
 	ids, raws, err := a.Undelegate(pub("dee"))
@@ -266,7 +270,7 @@ func TestRemovedDeviceChangesNothing(t *testing.T) {
 			t.Errorf("%s: %+v", name, got)
 		}
 	}
-	if _, err := a.Set(id, func(s *Spec) { s.Delegates = []stmt.Key{pub("dee")} }); !errors.Is(err, ErrInvalid) {
+	if _, err := a.Set(id, func(s *appspec.Spec) { s.Delegates = []stmt.Key{pub("dee")} }); !errors.Is(err, stmt.ErrInvalid) {
 		t.Errorf("naming a removed device as delegate: got %v, want ErrInvalid", err)
 	}
 }
@@ -288,12 +292,12 @@ func TestADelegateCannotTurnAnInstanceIntoATask(t *testing.T) {
 			t.Errorf("got %+v, want 2 replicas and the label %q", got, label)
 		}
 	}
-	task, raws, err := a.Create(Spec{Name: "task", Labels: mark})
+	task, raws, err := a.Create(appspec.Spec{Name: "task", Labels: mark})
 	apply(raws, err)
-	apply(a.Set(task, func(s *Spec) { s.Replicas = 2 }))
+	apply(a.Set(task, func(s *appspec.Spec) { s.Replicas = 2 }))
 	want(task, "run")
-	apply(w.delegate("dee", "olga", w.raws).Set(id, func(s *Spec) { s.Replicas, s.Labels = 2, mark }))
+	apply(w.delegate("dee", "olga", w.raws).Set(id, func(s *appspec.Spec) { s.Replicas, s.Labels = 2, mark }))
 	want(id, "")
-	apply(w.author("olga", w.raws).Set(id, func(s *Spec) { s.Delegates = nil })) // a new root
+	apply(w.author("olga", w.raws).Set(id, func(s *appspec.Spec) { s.Delegates = nil })) // a new root
 	want(id, "")
 }

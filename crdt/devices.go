@@ -7,6 +7,7 @@ import (
 	"maps"
 	"slices"
 
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/internal/lists"
 )
@@ -76,25 +77,25 @@ func (b *ownerBody) checkDevices(owner stmt.Key) error {
 	for i, d := range b.Devices {
 		switch {
 		case i > 0 && b.Devices[i-1].Key.Compare(d.Key) >= 0:
-			return fmt.Errorf("%w: devices out of order or repeated", ErrInvalid)
+			return fmt.Errorf("%w: devices out of order or repeated", stmt.ErrInvalid)
 		case d.Key.IsZero() || d.Key == owner:
-			return fmt.Errorf("%w: a device's key is zero or the owner's key", ErrInvalid)
+			return fmt.Errorf("%w: a device's key is zero or the owner's key", stmt.ErrInvalid)
 		case d.Name != "" && !stmt.IsLabel(d.Name):
-			return fmt.Errorf("%w: device name %.80q is not a DNS label", ErrInvalid, d.Name)
+			return fmt.Errorf("%w: device name %.80q is not a DNS label", stmt.ErrInvalid, d.Name)
 		case d.Node && !d.Mesh.IsZero():
-			return fmt.Errorf("%w: node %s is listed with a mesh key, which belongs in its node record", ErrInvalid, d.Key)
+			return fmt.Errorf("%w: node %s is listed with a mesh key, which belongs in its node record", stmt.ErrInvalid, d.Key)
 		case len(d.May) > maxScopesText:
-			return fmt.Errorf("%w: the scopes of device %s have %d bytes", ErrInvalid, d.Key, len(d.May))
+			return fmt.Errorf("%w: the scopes of device %s have %d bytes", stmt.ErrInvalid, d.Key, len(d.May))
 		case d.Number >= maxDeviceNumber:
-			return fmt.Errorf("%w: description %d of device %s", ErrInvalid, d.Number, d.Key)
+			return fmt.Errorf("%w: description %d of device %s", stmt.ErrInvalid, d.Number, d.Key)
 		}
 		if b.removesDevice(d.Key) {
-			return fmt.Errorf("%w: device %s both listed and removed", ErrInvalid, d.Key)
+			return fmt.Errorf("%w: device %s both listed and removed", stmt.ErrInvalid, d.Key)
 		}
 	}
 	for i := 1; i < len(b.Gone); i++ {
 		if b.Gone[i-1].Compare(b.Gone[i]) >= 0 {
-			return fmt.Errorf("%w: removed devices out of order or repeated", ErrInvalid)
+			return fmt.Errorf("%w: removed devices out of order or repeated", stmt.ErrInvalid)
 		}
 	}
 	return nil
@@ -223,9 +224,9 @@ func (a *Author) listDevice(d Device) (raws [][]byte, err error) {
 		old, known := listed[d.Key]
 		switch {
 		case gone[d.Key]:
-			return fmt.Errorf("%w: device %s was removed permanently and needs a new key", ErrInvalid, d.Key)
+			return fmt.Errorf("%w: device %s was removed permanently and needs a new key", stmt.ErrInvalid, d.Key)
 		case known && old.isNode() != d.Node, d.Node && d.May != "":
-			return fmt.Errorf("%w: %s is listed as a device or as a node, and cannot be both", ErrInvalid, d.Key)
+			return fmt.Errorf("%w: %s is listed as a device or as a node, and cannot be both", stmt.ErrInvalid, d.Key)
 		case !known && countDevices(listed, d.Node) >= deviceLimit(d.Node):
 			return fmt.Errorf("%w: %d devices or nodes", ErrQuota, deviceLimit(d.Node))
 		}
@@ -262,7 +263,7 @@ func (a *Author) Undelegate(key stmt.Key) (ids []string, raws [][]byte, err erro
 		if !slices.Contains(s.Delegates, key) {
 			continue
 		}
-		set, err := a.Set(s.ID, func(s *Spec) {
+		set, err := a.Set(s.ID, func(s *appspec.Spec) {
 			s.Delegates = slices.DeleteFunc(s.Delegates, func(k stmt.Key) bool { return k == key })
 		})
 		if err != nil {

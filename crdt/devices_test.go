@@ -7,6 +7,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/stmt"
 )
 
@@ -61,7 +62,7 @@ func TestDevices(t *testing.T) {
 		"a bad name":     func() ([][]byte, error) { return a.SetDevice(Device{Key: pub("x"), Name: "My Phone"}) },
 		"a foreign hand": func() ([][]byte, error) { return w.delegate("dee", "olga", w.raws).SetDevice(Device{Key: pub("x")}) },
 	} {
-		if raws, err := f(); len(raws) > 0 || !errors.Is(err, ErrInvalid) && !errors.Is(err, ErrNotOwner) {
+		if raws, err := f(); len(raws) > 0 || !errors.Is(err, stmt.ErrInvalid) && !errors.Is(err, ErrNotOwner) {
 			t.Errorf("%s: %v", name, err)
 		}
 	}
@@ -107,13 +108,13 @@ func TestOwnNodes(t *testing.T) {
 	if v.SpeaksFor(pub("n1"), pub("olga")) || !v.SpeaksFor(pub("phone"), pub("olga")) {
 		t.Error("a listed node may act for its owner, or the owner's phone may not")
 	}
-	if _, err := a.SetDevice(Device{Key: pub("n1")}); !errors.Is(err, ErrInvalid) {
+	if _, err := a.SetDevice(Device{Key: pub("n1")}); !errors.Is(err, stmt.ErrInvalid) {
 		t.Errorf("listing a node as a device: got %v, want ErrInvalid", err)
 	}
-	if _, err := a.SetDevice(Device{Key: pub("phone"), Node: true}); !errors.Is(err, ErrInvalid) {
+	if _, err := a.SetDevice(Device{Key: pub("phone"), Node: true}); !errors.Is(err, stmt.ErrInvalid) {
 		t.Errorf("listing a device as a node: got %v, want ErrInvalid", err)
 	}
-	if _, err := a.SetDevice(Device{Key: pub("n3"), MeshKey: pub("mesh"), Node: true}); !errors.Is(err, ErrInvalid) {
+	if _, err := a.SetDevice(Device{Key: pub("n3"), MeshKey: pub("mesh"), Node: true}); !errors.Is(err, stmt.ErrInvalid) {
 		t.Errorf("listing a node with a mesh key: got %v, want ErrInvalid", err)
 	}
 	told := func() string {
@@ -149,7 +150,7 @@ func TestManyDevices(t *testing.T) {
 	a := w.author("olga", nil)
 	s := w.state()
 	applyAll(s, w.raws)
-	id, raws, err := a.Create(Spec{Name: "hello"})
+	id, raws, err := a.Create(appspec.Spec{Name: "hello"})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -204,7 +205,7 @@ func TestDeviceListsAreStrict(t *testing.T) {
 		"far ahead": {Devices: []deviceBody{{Key: k(1), Number: maxDeviceNumber}}},
 	} {
 		body, err := stmt.Marshal(b)
-		if _, err := s.Apply(w.register("olga", stmt.KindOwner, 0, 0, body, err), time.Time{}); !errors.Is(err, ErrInvalid) {
+		if _, err := s.Apply(w.register("olga", stmt.KindOwner, 0, 0, body, err), time.Time{}); !errors.Is(err, stmt.ErrInvalid) {
 			t.Errorf("%s: %v", name, err)
 		}
 	}

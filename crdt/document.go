@@ -1,10 +1,12 @@
 package crdt
 
 import (
+	"bytes"
 	"cmp"
 	"fmt"
 	"slices"
 
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/internal/lists"
 )
@@ -13,7 +15,7 @@ import (
 // history in which the last op of each key wins. The engine is used only when there are concurrent
 // changes to merge.
 type document struct {
-	id    DocID
+	id    appspec.DocID
 	text  string // id as a string
 	owner stmt.Key
 	// The ID is derived from device and counter.
@@ -23,7 +25,7 @@ type document struct {
 	epoch       uint64
 	root        *change
 	delegates   []stmt.Key        // of the root
-	decodedRoot *Spec             // the decoded root, until a View takes it over
+	decodedRoot *appspec.Spec     // the decoded root, until a View takes it over
 	prior       priorEpochs       // the changes of earlier epochs that are accounted for
 	order       []*change         // sorted by (depth, ID), so dependencies come first
 	seen        map[actorSeq]rec  // the changes in order, plus up to MaxDocBytes of other verified ones; not the root
@@ -149,7 +151,7 @@ func (s *State) applySpec(st *stmt.Statement, read *Decoded) (bool, error) {
 
 // applyRoot starts a new epoch. Among roots of one epoch the lowest ID wins, so concurrent re-roots
 // end the same way on every replica.
-func (s *State) applyRoot(id DocID, ch *change, read *Decoded, heads []stmt.ID) (bool, error) {
+func (s *State) applyRoot(id appspec.DocID, ch *change, read *Decoded, heads []stmt.ID) (bool, error) {
 	b := read.spec
 	d := s.docs.get(id)
 	if d == nil {
@@ -191,7 +193,7 @@ func (s *State) applyRoot(id DocID, ch *change, read *Decoded, heads []stmt.ID) 
 	return true, nil
 }
 
-func (s *State) applyChange(id DocID, st *stmt.Statement, ch *change, c Change) (bool, error) {
+func (s *State) applyChange(id appspec.DocID, st *stmt.Statement, ch *change, c Change) (bool, error) {
 	d := s.docs.get(id)
 	wait := func(what string) (bool, error) {
 		s.pending.add(waitDoc(id), st, OwnerOf(st) != st.Author)
@@ -236,7 +238,7 @@ func (s *State) applyChange(id DocID, st *stmt.Statement, ch *change, c Change) 
 		ch.depth = max(ch.depth, p.depth+1)
 	}
 	if last := ch.seqOf(ch.actor); last != ch.seq-1 {
-		return false, fmt.Errorf("%w: change %d of its actor follows %d", ErrInvalid, ch.seq, last)
+		return false, fmt.Errorf("%w: change %d of its actor follows %d", stmt.ErrInvalid, ch.seq, last)
 	}
 	ch.addAncestor(as)
 	if isChain {
@@ -313,10 +315,10 @@ func compareChanges(a, b *change) int {
 // So the label counts only if the root has it, which no delegate can sign.
 const TasksLabel = "formd.tasks"
 
-const keyTasksLabel = prefixLabel + TasksLabel
+const keyTasksLabel = appspec.PrefixLabel + TasksLabel
 
 // effectiveValues is mergedValues with the guards and withdrawals of the rivals.
-func (s *State) effectiveValues(d *document) ([]Op, error) {
+func (s *State) effectiveValues(d *document) ([]appspec.Op, error) {
 	vals, err := s.mergedValues(d)
 	if err != nil || len(d.rivals) == 0 {
 		return vals, err
@@ -325,7 +327,7 @@ func (s *State) effectiveValues(d *document) ([]Op, error) {
 }
 
 // mergedValues returns the keys and values of a document, in any order.
-func (s *State) mergedValues(d *document) ([]Op, error) {
+func (s *State) mergedValues(d *document) ([]appspec.Op, error) {
 	vals := d.linear
 	switch {
 	case len(d.order) == 1:
@@ -337,14 +339,14 @@ func (s *State) mergedValues(d *document) ([]Op, error) {
 			return nil, err
 		}
 	}
-	out := make([]Op, 0, len(vals))
+	out := make([]appspec.Op, 0, len(vals))
 	for k, v := range vals { // any order: as documented
-		out = append(out, Op{Key: k, Value: v})
+		out = append(out, appspec.Op{Key: k, Value: v})
 	}
 	if _, isTask := vals[keyTasksLabel]; !isTask {
 		return out, nil
 	}
-	isLabel := func(op Op) bool { return op.Key == keyTasksLabel }
+	isLabel := func(op appspec.Op) bool { return op.Key == keyTasksLabel }
 	root, err := decodeChange(d.root)
 	if !slices.ContainsFunc(root.Ops, isLabel) {
 		out = slices.DeleteFunc(out, isLabel)
@@ -366,7 +368,7 @@ func (s *State) appendLinear(d *document, c Change) error {
 	}
 	for _, op := range c.Ops {
 		d.linear[op.Key] = op.Value
-		if isNull(op.Value) {
+		if appspec.IsNull(op.Value) {
 			delete(d.linear, op.Key)
 		}
 	}
@@ -442,3 +444,5 @@ func (s *State) dropDoc(d *document) {
 	}
 	s.dirtyInst[d.id] = struct{}{}
 }
+
+func compareDocs(a, b appspec.DocID) int { return bytes.Compare(a[:], b[:]) }

@@ -10,14 +10,15 @@ import (
 
 	"pgregory.net/rapid"
 
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/stmt"
 )
 
 // flood returns a root of olga and n concurrent changes of a few KiB each.
-func flood(t *rapid.T, w *world, n int) (id DocID, raws [][]byte) {
+func flood(t *rapid.T, w *world, n int) (id appspec.DocID, raws [][]byte) {
 	w.admit("olga", stmt.RoleOwner)
-	id, root := w.signedRoot("olga", map[string]any{keyName: "a"})
-	body, err := stmt.Marshal(ownerBody{Live: []DocID{id}})
+	id, root := w.signedRoot("olga", map[string]any{"name": "a"})
+	body, err := stmt.Marshal(ownerBody{Live: []appspec.DocID{id}})
 	w.register("olga", stmt.KindOwner, 0, 0, body, err)
 	rootID := stmtID(t, w, root)
 	type device struct {
@@ -38,7 +39,7 @@ func flood(t *rapid.T, w *world, n int) (id DocID, raws [][]byte) {
 		slices.SortFunc(deps, stmt.ID.Compare)
 		d.seq++
 		val, _ := stmt.Marshal(strings.Repeat("v", rapid.SampledFrom([]int{0, 2500, 3800}).Draw(t, "size")))
-		body, err := (&specBody{Actor: ActorID{byte(dev + 1)}, Root: rootID, Ops: []Op{{fmt.Sprint("x", i%7), val}}}).encode()
+		body, err := (&specBody{Actor: ActorID{byte(dev + 1)}, Root: rootID, Ops: []appspec.Op{{fmt.Sprint("x", i%7), val}}}).encode()
 		if err != nil {
 			t.Fatalf("body: %v", err)
 		}
@@ -107,14 +108,14 @@ func TestDocumentBoundConverges(t *testing.T) {
 func TestDocumentBound(t *testing.T) {
 	w := newWorld(t)
 	w.admit("olga", stmt.RoleOwner)
-	id, root := w.signedRoot("olga", map[string]any{keyName: "a"})
+	id, root := w.signedRoot("olga", map[string]any{"name": "a"})
 	s := w.state()
 	applyAll(s, w.raws)
 	rootID := mustID(t, root, w)
 	val, _ := stmt.Marshal(strings.Repeat("v", 3500))
 	refused := 0
 	for i := range 200 { // 200 concurrent changes, one per device
-		body, err := (&specBody{Actor: ActorID{byte(i), 1}, Root: rootID, Ops: []Op{{"x", val}, {"y", val}}}).encode()
+		body, err := (&specBody{Actor: ActorID{byte(i), 1}, Root: rootID, Ops: []appspec.Op{{"x", val}, {"y", val}}}).encode()
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -149,13 +150,13 @@ func TestUnusedFields(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	claim, err := EncodeClaim(Claim{Instance: DocID{1}.String(), Owner: pub("olga")}, false)
+	claim, err := EncodeClaim(Claim{Instance: appspec.DocID{1}.String(), Owner: pub("olga")}, false)
 	if err != nil {
 		t.Fatal(err)
 	}
-	owner, _ := stmt.Marshal(ownerBody{Live: []DocID{{1}}})
+	owner, _ := stmt.Marshal(ownerBody{Live: []appspec.DocID{{1}}})
 	base, _ := stmt.Marshal(stmt.BaseBody{Name: "a", CID: testPack})
-	_, root := w.signedRoot("olga", map[string]any{keyName: "a"})
+	_, root := w.signedRoot("olga", map[string]any{"name": "a"})
 	spec, err := stmt.Peek(root, w.net)
 	if err != nil {
 		t.Fatal(err)
@@ -178,7 +179,7 @@ func TestUnusedFields(t *testing.T) {
 		}
 		via, deps := tt.st, tt.st
 		via.Via, deps.Deps = make([]byte, 4000), []stmt.ID{{1}}
-		if err := apply(via); !errors.Is(err, ErrInvalid) {
+		if err := apply(via); !errors.Is(err, stmt.ErrInvalid) {
 			t.Errorf("%s with a delegation: %v", tt.st.Kind, err)
 		}
 		if err := apply(deps); tt.deps != (err == nil) {
@@ -195,8 +196,8 @@ func TestRootReadsAsInTheModel(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		w := newWorld(t)
 		ops := map[string]any{}
-		for _, k := range []string{keyName, keyReplicas, keyRegion, "x", "env/A"} {
-			if rapid.Bool().Draw(t, "set") || k == keyName {
+		for _, k := range []string{"name", "replicas", "region", "x", "env/A"} {
+			if rapid.Bool().Draw(t, "set") || k == "name" {
 				ops[k] = rapid.SampledFrom([]any{nil, 1, "a", []byte{1}}).Draw(t, "value")
 			}
 		}
@@ -210,17 +211,17 @@ func TestRootReadsAsInTheModel(t *testing.T) {
 			t.Fatal(err)
 		}
 		m := NewModel()
-		if err := m.Root(DocID{}, c); err != nil {
+		if err := m.Root(appspec.DocID{}, c); err != nil {
 			t.Fatal(err)
 		}
-		want, err := m.Values(DocID{})
+		want, err := m.Values(appspec.DocID{})
 		if got := opMap(c.rootValues()); err != nil || fmt.Sprint(got) != fmt.Sprint(want) {
 			t.Fatalf("the root's values are %v, the model's are %v (%v)", got, want, err)
 		}
 	})
 }
 
-func opMap(ops []Op) map[string][]byte {
+func opMap(ops []appspec.Op) map[string][]byte {
 	out := map[string][]byte{}
 	for _, op := range ops {
 		out[op.Key] = op.Value
@@ -278,7 +279,7 @@ func TestRerootsWhenQuiet(t *testing.T) {
 	a := w.author("olga", nil)
 	now := testNow
 	a.Now = func() time.Time { return now }
-	id, _, err := a.Create(Spec{Name: "hello"})
+	id, _, err := a.Create(appspec.Spec{Name: "hello"})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -289,7 +290,7 @@ func TestRerootsWhenQuiet(t *testing.T) {
 	}{{time.Minute, 1, 2}, {time.Minute, 1, 3}, {rerootQuiet, 2, 1}, {0, 2, 2}, {2 * rerootQuiet, 3, 1}} {
 		now = now.Add(tt.wait)
 		before, _ := a.state.View().Instance(id)
-		if _, err := a.Set(id, func(s *Spec) { s.Restart++ }); err != nil {
+		if _, err := a.Set(id, func(s *appspec.Spec) { s.Restart++ }); err != nil {
 			t.Fatal(err)
 		}
 		d := a.state.docs.get(mustDoc(t, id))

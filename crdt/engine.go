@@ -7,6 +7,7 @@ import (
 	"maps"
 	"slices"
 
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/stmt"
 )
 
@@ -17,17 +18,10 @@ type ActorID [16]byte
 // UnmarshalCBOR accepts a byte string of exactly 16 bytes.
 func (a *ActorID) UnmarshalCBOR(b []byte) error {
 	if len(b) != 17 || b[0] != 0x50 {
-		return fmt.Errorf("%w: actor", ErrInvalid)
+		return fmt.Errorf("%w: actor", stmt.ErrInvalid)
 	}
 	copy(a[:], b[1:])
 	return nil
-}
-
-// Op sets one key of a document; Value is canonical CBOR, and CBOR null (f6)
-// removes the key.
-type Op struct {
-	Key   string
-	Value []byte
 }
 
 // Change is one verified spec statement. Ops are in canonical key order
@@ -38,13 +32,13 @@ type Change struct {
 	Seq   uint64    // 1, 2, … per actor and epoch
 	Deps  []stmt.ID // changes of the same epoch; empty in a root
 	Time  int64     // Unix seconds, bounded by stmt.MaxTime
-	Ops   []Op
+	Ops   []appspec.Op
 }
 
 // rootValues returns the values of a document that consists only of this root. The result may be
 // c.Ops itself: do not modify it.
-func (c *Change) rootValues() []Op {
-	removes := func(op Op) bool { return isNull(op.Value) }
+func (c *Change) rootValues() []appspec.Op {
+	removes := func(op appspec.Op) bool { return appspec.IsNull(op.Value) }
 	if !slices.ContainsFunc(c.Ops, removes) {
 		return c.Ops
 	}
@@ -58,21 +52,21 @@ func (c *Change) rootValues() []Op {
 // first, and leaves no gap in an actor's sequence. Engines need not be safe for concurrent use.
 type SpecEngine interface {
 	// Root resets document doc to root.
-	Root(doc DocID, root Change) error
+	Root(doc appspec.DocID, root Change) error
 	// Apply adds a change whose dependencies are in the document.
-	Apply(doc DocID, c Change) error
+	Apply(doc appspec.DocID, c Change) error
 	// Values returns the merged keys of doc, without the removed ones. The caller owns the map, but
 	// must not modify its values.
-	Values(doc DocID) (map[string][]byte, error)
+	Values(doc appspec.DocID) (map[string][]byte, error)
 	// Drop forgets doc.
-	Drop(doc DocID)
+	Drop(doc appspec.DocID)
 }
 
 // model is the reference engine: a flat map in which, for each key, the op with the highest
 // (counter, actor) wins. A change numbers its ops consecutively, starting after the highest counter
 // among its dependencies.
 type model struct {
-	docs map[DocID]*modelDoc
+	docs map[appspec.DocID]*modelDoc
 }
 
 type modelDoc struct {
@@ -87,15 +81,15 @@ type modelValue struct {
 }
 
 // NewModel returns the pure-Go engine.
-func NewModel() SpecEngine { return &model{docs: map[DocID]*modelDoc{}} }
+func NewModel() SpecEngine { return &model{docs: map[appspec.DocID]*modelDoc{}} }
 
-func (m *model) Root(doc DocID, root Change) error {
+func (m *model) Root(doc appspec.DocID, root Change) error {
 	m.docs[doc] = &modelDoc{max: map[stmt.ID]uint64{}, keys: map[string]modelValue{}}
 	root.Deps = nil
 	return m.Apply(doc, root)
 }
 
-func (m *model) Apply(doc DocID, c Change) error {
+func (m *model) Apply(doc appspec.DocID, c Change) error {
 	d := m.docs[doc]
 	if d == nil {
 		return fmt.Errorf("model: apply to %s: %w", doc, ErrNotFound)
@@ -119,20 +113,18 @@ func (m *model) Apply(doc DocID, c Change) error {
 	return nil
 }
 
-func (m *model) Values(doc DocID) (map[string][]byte, error) {
+func (m *model) Values(doc appspec.DocID) (map[string][]byte, error) {
 	d := m.docs[doc]
 	if d == nil {
 		return nil, fmt.Errorf("model: values of %s: %w", doc, ErrNotFound)
 	}
 	out := make(map[string][]byte, len(d.keys))
 	for _, k := range slices.Sorted(maps.Keys(d.keys)) {
-		if v := d.keys[k].value; !isNull(v) {
+		if v := d.keys[k].value; !appspec.IsNull(v) {
 			out[k] = v
 		}
 	}
 	return out, nil
 }
 
-func (m *model) Drop(doc DocID) { delete(m.docs, doc) }
-
-func isNull(v []byte) bool { return len(v) == 1 && v[0] == 0xf6 }
+func (m *model) Drop(doc appspec.DocID) { delete(m.docs, doc) }

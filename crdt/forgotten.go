@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"slices"
 
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/stmt"
 )
 
@@ -89,7 +90,7 @@ func (s *State) checkNotForgotten(r rec) error {
 }
 
 // dropForgottenClaims drops the forgotten nodes' claims on deleted instances.
-func (s *State) dropForgottenClaims(owner stmt.Key, dead []DocID) {
+func (s *State) dropForgottenClaims(owner stmt.Key, dead []appspec.DocID) {
 	if len(dead) == 0 {
 		return
 	}
@@ -131,7 +132,7 @@ type AgedNode struct {
 
 type agedClaim struct {
 	_     struct{} `cbor:",toarray"`
-	Doc   DocID
+	Doc   appspec.DocID
 	Owner stmt.Key
 	Slot  int
 	ID    stmt.ID

@@ -6,6 +6,7 @@ import (
 	"maps"
 	"slices"
 
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/stmt"
 )
 
@@ -25,7 +26,7 @@ func (s *State) Fork(engine SpecEngine) (*State, error) {
 		baseNames: maps.Clone(s.baseNames), spent: maps.Clone(s.spent),
 		shares: true, changes: s.changes, provenConflicts: map[conflictKey]bool{}, idx: s.idx, idxChanges: s.idxChanges,
 		view: view, insts: s.insts.fork(), nodeViews: s.nodeViews.fork(), deleted: s.deleted.fork(),
-		dirtyInst: map[DocID]struct{}{}, dirtyNode: map[stmt.Key]struct{}{}, vouchers: s.vouchers.fork(), dirtyVouchers: map[stmt.Key]struct{}{},
+		dirtyInst: map[appspec.DocID]struct{}{}, dirtyNode: map[stmt.Key]struct{}{}, vouchers: s.vouchers.fork(), dirtyVouchers: map[stmt.Key]struct{}{},
 		publications: s.publications.fork(), sealed: s.sealed.fork(), records: s.records.fork(),
 	}
 	for k, h := range s.forgotten { // any order: independent
@@ -61,17 +62,17 @@ func (s *State) writableDoc(d *document) *document {
 	return &c
 }
 
-func (s *State) writableDocsOf(owner stmt.Key) map[DocID]struct{} {
+func (s *State) writableDocsOf(owner stmt.Key) map[appspec.DocID]struct{} {
 	switch of := s.docsOf[owner]; {
 	case of == nil:
-		s.docsOf[owner] = map[DocID]struct{}{}
+		s.docsOf[owner] = map[appspec.DocID]struct{}{}
 	case s.shares:
 		s.docsOf[owner] = maps.Clone(of)
 	}
 	return s.docsOf[owner]
 }
 
-func (s *State) writableSecrets(id DocID) map[string]*secretReg {
+func (s *State) writableSecrets(id appspec.DocID) map[string]*secretReg {
 	switch held := s.secrets[id]; {
 	case held == nil:
 		s.secrets[id] = map[string]*secretReg{}

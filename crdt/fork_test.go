@@ -10,6 +10,7 @@ import (
 
 	"pgregory.net/rapid"
 
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/stmt"
 )
 
@@ -101,7 +102,7 @@ func (o *grown) same(t *rapid.T, want *State, i int) {
 func TestForkCopiesEveryField(t *testing.T) {
 	w := newWorld(t)
 	a := w.author("olga", nil)
-	gone, raws, err := a.Create(Spec{Name: "web", Replicas: 1})
+	gone, raws, err := a.Create(appspec.Spec{Name: "web", Replicas: 1})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -146,7 +147,7 @@ func TestForkDoesNotModifySharedData(t *testing.T) {
 		}
 		return raws
 	}
-	web, raws, err := a.Create(Spec{Name: "web", Replicas: 2})
+	web, raws, err := a.Create(appspec.Spec{Name: "web", Replicas: 2})
 	begin = append(begin, said(raws, err)...)
 	begin = append(begin, said(a.SetSecret(web, someSecret("one", 1)))...)
 	begin = append(begin, w.admit("n1", stmt.RoleNode), w.admit("n2", stmt.RoleNode))
@@ -154,12 +155,12 @@ func TestForkDoesNotModifySharedData(t *testing.T) {
 		begin = append(begin, w.node(n, 1, 1, Node{}), w.claim(n, 1, 2, Claim{Instance: web, Owner: pub("olga"), Slot: i, Phase: ClaimRunning}, false))
 	}
 	begin = append([][]byte{w.raws[0]}, begin...)
-	_, another, err := a.Create(Spec{Name: "db", Replicas: 1})
+	_, another, err := a.Create(appspec.Spec{Name: "db", Replicas: 1})
 	for name, then := range map[string][][]byte{
 		"another instance": said(another, err),
 		"another secret":   said(a.SetSecret(web, someSecret("two", 2))),
 		"a secret anew":    said(a.SetSecret(web, someSecret("one", 3))),
-		"a change":         said(a.Set(web, func(s *Spec) { s.Replicas = 5 })),
+		"a change":         said(a.Set(web, func(s *appspec.Spec) { s.Replicas = 5 })),
 		"a claim anew":     {w.claim("n1", 1, 3, Claim{Instance: web, Owner: pub("olga"), Phase: ClaimUnhealthy}, false)},
 		"a claim gone":     {w.claim("n1", 1, 4, Claim{Instance: web, Owner: pub("olga"), Phase: ClaimRunning}, true)},
 		"a revocation":     {w.member(stmt.MemberBody{Key: pub("n1"), Revoked: true})},

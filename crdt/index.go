@@ -7,6 +7,7 @@ import (
 	"slices"
 	"sync"
 
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/stmt"
 )
 
@@ -240,7 +241,7 @@ func (s *State) indexOwner(x *indexer, key stmt.Key, o *ownerState) {
 	x.fresh = append(x.fresh, it)
 }
 
-func (s *State) indexDoc(x *indexer, id DocID, d *document) {
+func (s *State) indexDoc(x *indexer, id appspec.DocID, d *document) {
 	for _, r := range d.rivals { // not reused, because the item had another class while this root counted
 		x.addItem(SubjectOf(stmt.KindSpec, id[:]), classSet, rankSpec+1, r.rec)
 	}

@@ -6,6 +6,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/internal/lists"
 )
@@ -16,8 +17,6 @@ const (
 	MaxInstances = 256
 	// MaxOps is how many keys one spec statement may set.
 	MaxOps = 64
-	// MaxValue is the largest encoded value of a spec key in bytes.
-	MaxValue = 4 << 10
 	// MaxDelegates is how many keys besides the owner may change one instance.
 	MaxDelegates = 8
 	// MaxBasesPerPublisher is how many base names one key may publish.
@@ -109,14 +108,14 @@ func (s *State) makeBaseRoom(k baseKey) error {
 
 // makeDocRoom is like makeClaimRoom, for a document. It evicts unlisted documents first; there is
 // room for all listed ones.
-func (s *State) makeDocRoom(id DocID, owner stmt.Key) error {
+func (s *State) makeDocRoom(id appspec.DocID, owner stmt.Key) error {
 	docs := s.docsOf[owner]
 	if len(docs) < s.limits.docs {
 		return nil
 	}
 	o := s.owners[owner]
-	isUnlisted := func(d DocID) bool { return o == nil || !o.live[d] }
-	compare := func(a, b DocID) int {
+	isUnlisted := func(d appspec.DocID) bool { return o == nil || !o.live[d] }
+	compare := func(a, b appspec.DocID) int {
 		return cmp.Or(lists.CompareBools(isUnlisted(a), isUnlisted(b)), compareDocs(a, b))
 	}
 	last := id

@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"testing"
 
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/stmt"
 )
 
@@ -18,7 +19,7 @@ type limitedKind struct {
 
 var (
 	limitedInstances = limitedKind{"instances", MaxInstances, func(a *Author, name string) ([][]byte, error) {
-		_, raws, err := a.Create(Spec{Name: name})
+		_, raws, err := a.Create(appspec.Spec{Name: name})
 		return raws, err
 	}, func(v *View) int { return len(v.Instances()) }}
 
@@ -36,11 +37,11 @@ var (
 
 func addSecretAnywhere(a *Author, name string) ([][]byte, error) {
 	for _, s := range a.Instances() {
-		if len(a.Secrets(s.ID)) < MaxSecrets-4 {
+		if len(a.Secrets(s.ID)) < appspec.MaxSecrets-4 {
 			return a.SetSecret(s.ID, someSecret(name, 1))
 		}
 	}
-	id, raws, err := a.Create(Spec{Name: name})
+	id, raws, err := a.Create(appspec.Spec{Name: name})
 	more, secretErr := a.SetSecret(id, someSecret(name, 1))
 	return append(raws, more...), errors.Join(err, secretErr)
 }
@@ -62,7 +63,7 @@ func twoEmptyNodes(t *testing.T) *churn {
 func TestOnlyOneOfTwoLaptopsGetsTheLastPlace(t *testing.T) {
 	for _, k := range []limitedKind{limitedInstances, limitedSecrets, limitedDevices,
 		{name: "vouches", limit: MaxVouches, add: func(a *Author, name string) ([][]byte, error) {
-			raw, err := SignVouch(a.key, a.state.network, Vouch{Node: pub(name)})
+			raw, err := SignVouch(a.key, a.state.network, appspec.Vouch{Node: pub(name)})
 			return [][]byte{raw}, err
 		}},
 		{name: "bases", limit: MaxBasesPerPublisher, add: func(a *Author, name string) ([][]byte, error) {
@@ -113,7 +114,7 @@ func TestNothingIsLostWhenBothSidesOfASplitHaveReachedALimit(t *testing.T) {
 			}
 			// The owner can still change and delete, even on the node that is behind.
 			a := c.laptop(0)
-			raws, err := a.Set(own, func(s *Spec) { s.Replicas = 2 })
+			raws, err := a.Set(own, func(s *appspec.Spec) { s.Replicas = 2 })
 			c.submit(1, raws, err)
 			for _, s := range a.Secrets(own) {
 				raws, err = a.SetSecret(own, someSecret(s.Name, 2))
@@ -129,7 +130,7 @@ func TestCommandsAtTheSameMomentNeverCloseTheirOwner(t *testing.T) {
 	c := twoEmptyNodes(t)
 	node, accepted := c.nodes[0], 0
 	for range MaxInstances {
-		if _, raws, err := c.laptop(1).Create(Spec{Name: "box"}); node.CheckRounds(c.peek(raws)) == nil {
+		if _, raws, err := c.laptop(1).Create(appspec.Spec{Name: "box"}); node.CheckRounds(c.peek(raws)) == nil {
 			c.submit(0, raws, err)
 			accepted++
 		}

@@ -9,6 +9,7 @@ import (
 
 	"pgregory.net/rapid"
 
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/stmt"
 )
 
@@ -86,13 +87,13 @@ func TestQuotasHoldTheLowestNames(t *testing.T) {
 	setup := len(w.raws)
 	for i := range 5 {
 		n := byte(i)
-		w.claim("n1", 1, uint64(10-i), Claim{Instance: DocID{n}.String(), Owner: pub("otto"), Phase: ClaimRunning}, false)
+		w.claim("n1", 1, uint64(10-i), Claim{Instance: appspec.DocID{n}.String(), Owner: pub("otto"), Phase: ClaimRunning}, false)
 		w.base("n1", 1, fmt.Sprint("base", i))
 	}
 	a := w.author("olga", nil)
-	var docs []DocID
+	var docs []appspec.DocID
 	for range 6 { // the first is listed, the rest are not
-		id, raws, err := a.Create(Spec{Name: "a"})
+		id, raws, err := a.Create(appspec.Spec{Name: "a"})
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -112,7 +113,7 @@ func TestQuotasHoldTheLowestNames(t *testing.T) {
 			applyAll(s, raws)
 		}
 		claims := s.View().ClaimsBy(pub("n1"))
-		if len(claims) != 2 || claims[0].Instance != (DocID{0}).String() || claims[1].Instance != (DocID{1}).String() {
+		if len(claims) != 2 || claims[0].Instance != (appspec.DocID{0}).String() || claims[1].Instance != (appspec.DocID{1}).String() {
 			t.Errorf("%s: claims %+v", name, claims)
 		}
 		if b := s.View().Bases(); len(b) != 2 || b[0].Name != "base0" || b[1].Name != "base1" {

@@ -4,6 +4,7 @@ import (
 	"io"
 	"time"
 
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/internal/fence"
 )
@@ -15,7 +16,7 @@ type Local struct{ *State }
 // NewLocal is like NewState, and also queues omissions and equivocations for the Take methods.
 func NewLocal(network stmt.NetworkID, root stmt.Key, engine SpecEngine) Local {
 	s := NewState(network, root, engine)
-	s.queueOmissions, s.queueConflicts, s.expiring = true, true, map[DocID]fence.Fence{}
+	s.queueOmissions, s.queueConflicts, s.expiring = true, true, map[appspec.DocID]fence.Fence{}
 	s.isLocal = true
 	return Local{s}
 }
@@ -83,7 +84,7 @@ func (s Local) NumForgotten() int { return len(s.forgotten) }
 func (s Local) IsForgotten(node stmt.Key) bool { return s.forgotten[node] != nil }
 
 // HasDocument reports whether the spec document of an instance is stored.
-func (s Local) HasDocument(id DocID) bool { return s.docs.get(id) != nil }
+func (s Local) HasDocument(id appspec.DocID) bool { return s.docs.get(id) != nil }
 
 // IsMemberNode reports whether key has the node role, without building a View.
 func (s Local) IsMemberNode(key stmt.Key) bool { return s.members.hasRole(s.root, key, stmt.RoleNode) }

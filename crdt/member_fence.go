@@ -1,6 +1,7 @@
 package crdt
 
 import (
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/internal/fence"
 )
@@ -14,7 +15,7 @@ func (m *memberState) fenceOf(owner stmt.Key) fence.Fence {
 }
 
 // applyOwnersFence narrows the spec of a View, which may be nil. An Author knows no members, so it never signs the result.
-func (m *memberState) applyOwnersFence(spec *Spec) {
+func (m *memberState) applyOwnersFence(spec *appspec.Spec) {
 	if spec == nil || m.fenceOf(spec.Owner).IsZero() {
 		return
 	}

@@ -3,6 +3,7 @@ package crdt
 import (
 	"testing"
 
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/internal/fence"
 )
@@ -11,14 +12,14 @@ func TestAnOwnersFenceNarrowsItsInstances(t *testing.T) {
 	quota, below := stmt.Quota{Replicas: 4}, fence.Fence{Egress: "*.a.test"}
 	for name, tt := range map[string]struct {
 		owners fence.Fence
-		spec   Spec
+		spec   appspec.Spec
 		want   fence.Fence
 		quota  stmt.Quota
 	}{
-		"an open instance":   {fence.Closed, Spec{}, fence.Closed, quota},
-		"a wider list":       {below, Spec{Fence: fence.Fence{Egress: "b.test,x.a.test", Expires: 9}}, fence.Fence{Egress: "x.a.test", Expires: 9}, quota},
-		"only the label":     {below, Spec{Labels: map[string]string{fence.Label: fence.Kept}}, fence.Closed, quota},
-		"an unreadable list": {fence.Fence{Egress: "a.test:443"}, Spec{}, fence.Fence{Egress: fence.None}, stmt.Nothing},
+		"an open instance":   {fence.Closed, appspec.Spec{}, fence.Closed, quota},
+		"a wider list":       {below, appspec.Spec{Fence: fence.Fence{Egress: "b.test,x.a.test", Expires: 9}}, fence.Fence{Egress: "x.a.test", Expires: 9}, quota},
+		"only the label":     {below, appspec.Spec{Labels: map[string]string{fence.Label: fence.Kept}}, fence.Closed, quota},
+		"an unreadable list": {fence.Fence{Egress: "a.test:443"}, appspec.Spec{}, fence.Fence{Egress: fence.None}, stmt.Nothing},
 	} {
 		t.Run(name, func(t *testing.T) {
 			w, olga, _ := confidentialWorld(t)

@@ -102,12 +102,12 @@ func (m *memberState) hasAnyRole(root, key stmt.Key) bool {
 
 func (s *State) applyMember(st *stmt.Statement, now time.Time) (bool, error) {
 	if s.members.open {
-		return false, fmt.Errorf("%w: an open network has no members", ErrInvalid)
+		return false, fmt.Errorf("%w: an open network has no members", stmt.ErrInvalid)
 	}
 	m, err := stmt.MemberOf(st, s.root)
 	if errors.Is(err, stmt.ErrShape) || errors.Is(err, stmt.ErrEncoding) {
 		// Only the body is unreadable: a later version may know more forms and roles.
-		return false, fmt.Errorf("%w: %w", ErrInvalid, err)
+		return false, fmt.Errorf("%w: %w", stmt.ErrInvalid, err)
 	}
 	if err != nil {
 		return false, err
@@ -229,7 +229,7 @@ func (s *State) applyAdmission(m *stmt.Member, now time.Time) (bool, error) {
 	old := ms.admitted[m.Key][ak]
 	switch {
 	case m.Public && len(r.raw) > maxPublicAdmission:
-		return false, fmt.Errorf("%w: admission of %d bytes by a public invite", ErrInvalid, len(r.raw))
+		return false, fmt.Errorf("%w: admission of %d bytes by a public invite", stmt.ErrInvalid, len(r.raw))
 	case old != nil && !ak.prefers(r, old.rec):
 		return false, fmt.Errorf("%w: %s is admitted already", ErrStale, m.Key)
 	case old == nil && m.Expires != 0 && !now.IsZero() && m.Expires <= now.Unix():

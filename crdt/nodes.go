@@ -29,7 +29,7 @@ func EncodeNode(n Node, floor Version) ([]byte, error) {
 func decodeNode(st *stmt.Statement) (*Node, Version, error) {
 	n, floor, err := noderecord.Decode(st)
 	if err != nil {
-		return nil, Version{}, fmt.Errorf("%w: %w", ErrInvalid, err)
+		return nil, Version{}, fmt.Errorf("%w: %w", stmt.ErrInvalid, err)
 	}
 	n.Twin = cutText(n.Twin, maxClaimText)
 	return n, floor, nil

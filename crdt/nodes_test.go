@@ -45,7 +45,7 @@ func TestNodeOnTheMesh(t *testing.T) {
 		t.Fatal(err)
 	}
 	body, err := stmt.Marshal(map[string][]byte{"mesh4": {10, 129, 2}})
-	if _, err := s.Apply(w.register("n1", stmt.KindNode, 1, 1, body, err), testNow); !errors.Is(err, ErrInvalid) {
+	if _, err := s.Apply(w.register("n1", stmt.KindNode, 1, 1, body, err), testNow); !errors.Is(err, stmt.ErrInvalid) {
 		t.Errorf("a three-byte mesh address: got %v, want ErrInvalid", err)
 	}
 }

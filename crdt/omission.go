@@ -5,6 +5,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/stmt"
 )
 
@@ -20,7 +21,7 @@ type Omission struct {
 	SignedAt int64     // Unix seconds, by its author's clock
 	FoundAt  time.Time // by this node's clock
 	Root     bool      // it is a root that lost to another root of the same epoch
-	Ops      []Op
+	Ops      []appspec.Op
 }
 
 // priorEpochs lists the changes of the earlier epochs, from first to epoch, that a document has
@@ -80,12 +81,12 @@ func (s *State) closeEpoch(d *document, heads []stmt.ID, epoch uint64) priorEpoc
 
 // OmittedChange is an omitted statement that a State queues for its Replica.
 type OmittedChange struct {
-	Doc DocID
+	Doc appspec.DocID
 	ID  stmt.ID
 	Raw []byte
 }
 
-func (s *State) reportOmission(id DocID, r rec) {
+func (s *State) reportOmission(id appspec.DocID, r rec) {
 	if !s.queueOmissions || len(s.omitted) >= maxQueuedOmissions {
 		return
 	}
@@ -108,6 +109,6 @@ func OmissionOf(st *stmt.Statement, foundAt time.Time) (Omission, error) {
 	if err != nil {
 		return Omission{}, err
 	}
-	ops := slices.DeleteFunc(c.Ops, func(op Op) bool { return op.Key == keyTurns || op.Key == keyMarks }) // no settings
+	ops := slices.DeleteFunc(c.Ops, func(op appspec.Op) bool { return op.Key == appspec.KeyTurns || op.Key == appspec.KeyMarks }) // no settings
 	return Omission{ID: st.ID, Author: st.Author, Epoch: st.Epoch, SignedAt: st.Time, FoundAt: foundAt, Root: b.isRoot(), Ops: ops}, nil
 }

@@ -6,6 +6,7 @@ import (
 	"maps"
 	"slices"
 
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/internal/lists"
 )
@@ -19,15 +20,15 @@ const maxOwnerStatements = 256
 // partial order, so this set does not depend on the order of arrival.
 type ownerState struct {
 	stmts map[stmt.ID]*ownerStmt
-	live  map[DocID]bool // the lowest maxLiveInstances that are listed and not deleted; empty if closed
-	dead  map[DocID]bool // empty if closed
-	over  bool           // more than maxLiveInstances are listed live
+	live  map[appspec.DocID]bool // the lowest maxLiveInstances that are listed and not deleted; empty if closed
+	dead  map[appspec.DocID]bool // empty if closed
+	over  bool                   // more than maxLiveInstances are listed live
 	// closed means that the owner has signed more than can be stored. A refused statement could be
 	// a deletion, so none of the owner's instances count, and replicas need not store the same
 	// statements. A statement that subsumes enough others reopens the owner.
 	closed bool
 
-	witnessed []DocID // see witnessDeletion; replaced, never modified
+	witnessed []appspec.DocID // see witnessDeletion; replaced, never modified
 }
 
 type ownerStmt struct {
@@ -94,16 +95,16 @@ func (s *State) applyOwner(st *stmt.Statement, read *Decoded) (bool, error) {
 // Its cost depends only on the size of b.
 func (s *State) extendOwner(owner stmt.Key, o *ownerState, b ownerBody) {
 	if o.live == nil {
-		o.live, o.dead = map[DocID]bool{}, map[DocID]bool{}
+		o.live, o.dead = map[appspec.DocID]bool{}, map[appspec.DocID]bool{}
 	}
-	var died []DocID
+	var died []appspec.DocID
 	for _, d := range b.Dead {
 		if !o.dead[d] {
 			o.dead[d] = true
 			died = append(died, d)
 		}
 	}
-	var born []DocID
+	var born []appspec.DocID
 	for _, d := range b.Live {
 		if !o.dead[d] && !o.live[d] {
 			o.live[d] = true
@@ -182,8 +183,8 @@ func compareOwnerStmts(a, b *ownerStmt) int {
 }
 
 // mergeInstances returns the instances that are listed and not deleted, and the deleted ones.
-func (o *ownerState) mergeInstances() (live, dead map[DocID]bool) {
-	live, dead = map[DocID]bool{}, map[DocID]bool{}
+func (o *ownerState) mergeInstances() (live, dead map[appspec.DocID]bool) {
+	live, dead = map[appspec.DocID]bool{}, map[appspec.DocID]bool{}
 	for _, st := range o.stmts { // any order: a set
 		for _, d := range st.body.Dead {
 			dead[d] = true
@@ -201,7 +202,7 @@ func (o *ownerState) mergeInstances() (live, dead map[DocID]bool) {
 }
 
 // listsInstance reports whether d is listed and not deleted, even if the owner is over a limit.
-func (o *ownerState) listsInstance(d DocID) bool {
+func (o *ownerState) listsInstance(d appspec.DocID) bool {
 	if o.live[d] {
 		return true
 	}
@@ -242,7 +243,7 @@ func (s *State) refreshOwner(owner stmt.Key, o *ownerState) {
 
 // dropDeleted drops the documents of owner's deleted instances, and the claims on them. dead may be
 // in any order: the instances are independent.
-func (s *State) dropDeleted(owner stmt.Key, dead []DocID) {
+func (s *State) dropDeleted(owner stmt.Key, dead []appspec.DocID) {
 	s.dropForgottenClaims(owner, dead)
 	for _, d := range dead {
 		if doc := s.docs.get(d); doc != nil && doc.owner == owner {

@@ -9,6 +9,7 @@ import (
 
 	"pgregory.net/rapid"
 
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/stmt"
 )
 
@@ -18,9 +19,9 @@ func drawOwnerBody(t *rapid.T) ownerBody {
 	for i := range byte(4) {
 		switch rapid.IntRange(0, 3).Draw(t, "instance") {
 		case 0:
-			b.Live = append(b.Live, DocID{i})
+			b.Live = append(b.Live, appspec.DocID{i})
 		case 1:
-			b.Dead = append(b.Dead, DocID{i})
+			b.Dead = append(b.Dead, appspec.DocID{i})
 		}
 		key := stmt.Key{i + 1}
 		switch rapid.IntRange(0, 3).Draw(t, "device") {
@@ -97,8 +98,8 @@ func TestDeletedStaysDeletedOverQuota(t *testing.T) {
 		w := newWorld(rt)
 		w.most.owner = rapid.IntRange(1, 4).Draw(rt, "bound")
 		drawOwnerWork(rt, w)
-		dead, gone := map[DocID]bool{}, map[stmt.Key]bool{}
-		all, allGone := map[DocID]bool{}, map[stmt.Key]bool{}
+		dead, gone := map[appspec.DocID]bool{}, map[stmt.Key]bool{}
+		all, allGone := map[appspec.DocID]bool{}, map[stmt.Key]bool{}
 		check := func(s *State, when string) {
 			if o := s.owners[pub("olga")]; o != nil {
 				for d := range o.live {
@@ -156,11 +157,11 @@ func TestClosedOwnerOpensAgain(t *testing.T) {
 	w := newWorld(t)
 	w.most.owner = 4
 	w.admit("olga", stmt.RoleOwner)
-	var ids []DocID
+	var ids []appspec.DocID
 	for i := range 6 { // all in one page, each device on its own
-		body, err := stmt.Marshal(ownerBody{Live: []DocID{{0, 1, byte(i)}}, Dead: []DocID{{0, 0, byte(i)}}})
+		body, err := stmt.Marshal(ownerBody{Live: []appspec.DocID{{0, 1, byte(i)}}, Dead: []appspec.DocID{{0, 0, byte(i)}}})
 		w.register("olga", stmt.KindOwner, 0, 0, body, err)
-		ids = append(ids, DocID{0, 0, byte(i)})
+		ids = append(ids, appspec.DocID{0, 0, byte(i)})
 	}
 	s := w.state()
 	applyAll(s, w.raws)
@@ -172,7 +173,7 @@ func TestClosedOwnerOpensAgain(t *testing.T) {
 		t.Errorf("closed: %v", got)
 	}
 	a := w.author("olga", s.OwnerStatements(pub("olga")))
-	page, err := a.signPage(DocID{0, 2}, false)
+	page, err := a.signPage(appspec.DocID{0, 2}, false)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -190,9 +191,9 @@ func TestClosedOwnerOpensAgain(t *testing.T) {
 
 // Applying owner statements incrementally gives the same result as merging them all.
 func TestIncrementalOwnerMatchesFullMerge(t *testing.T) {
-	var many []DocID
+	var many []appspec.DocID
 	for i := range maxLiveInstances - 2 {
-		many = append(many, DocID{9, byte(i >> 8), byte(i)})
+		many = append(many, appspec.DocID{9, byte(i >> 8), byte(i)})
 	}
 	rapid.Check(t, func(rt *rapid.T) {
 		w := newWorld(t)
@@ -205,7 +206,7 @@ func TestIncrementalOwnerMatchesFullMerge(t *testing.T) {
 				b.Live = many[half*len(many)/2:][:len(many)/2]
 			}
 			for i := range byte(6) {
-				switch d := (DocID{10 + i}); rapid.IntRange(0, 3).Draw(rt, "fact") {
+				switch d := (appspec.DocID{10 + i}); rapid.IntRange(0, 3).Draw(rt, "fact") {
 				case 0:
 					b.Live = append(slices.Clone(b.Live), d)
 				case 1:
@@ -229,7 +230,7 @@ func TestIncrementalOwnerMatchesFullMerge(t *testing.T) {
 // The comparison of pages never hides that one statement subsumes another.
 func TestSubsumingStatementCoversAllPages(t *testing.T) {
 	bodies := []ownerBody{{}}
-	for _, d := range []DocID{{0}, {1}, {4}, {255}} { // each is absent, live or dead
+	for _, d := range []appspec.DocID{{0}, {1}, {4}, {255}} { // each is absent, live or dead
 		for _, b := range bodies {
 			live, dead := b, b
 			live.Live, dead.Dead = append(slices.Clip(b.Live), d), append(slices.Clip(b.Dead), d)

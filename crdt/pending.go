@@ -6,6 +6,7 @@ import (
 	"maps"
 	"slices"
 
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/internal/lists"
 )
@@ -23,11 +24,11 @@ const (
 // waitKey is what a statement waits for: an author's membership or a document.
 type waitKey struct {
 	author stmt.Key
-	doc    DocID
+	doc    appspec.DocID
 }
 
-func waitAuthor(k stmt.Key) waitKey { return waitKey{author: k} }
-func waitDoc(d DocID) waitKey       { return waitKey{doc: d} }
+func waitAuthor(k stmt.Key) waitKey   { return waitKey{author: k} }
+func waitDoc(d appspec.DocID) waitKey { return waitKey{doc: d} }
 
 // pending is a limited set of verified statements, grouped by what they wait for. When the set is
 // full, it drops the oldest statement. When one group is full, it refuses the newest.

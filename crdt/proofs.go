@@ -5,6 +5,7 @@ import (
 	"maps"
 	"slices"
 
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/internal/lists"
 )
@@ -12,9 +13,9 @@ import (
 // ClaimStatements returns the raw claims on an instance, and the admissions of their nodes and the
 // vouches for them, in dependency order. They prove to anybody which nodes run it, and which keep
 // copies of its data. Do not modify the byte slices.
-func (s *State) ClaimStatements(id DocID) [][]byte {
+func (s *State) ClaimStatements(id appspec.DocID) [][]byte {
 	claims, nodes := s.claimsOn(id)
-	vouches, signers := s.vouchStatements([]DocID{id}, nodes)
+	vouches, signers := s.vouchStatements([]appspec.DocID{id}, nodes)
 	out := s.nodeAdmissions(nodes)
 	if len(signers) > 0 {
 		out = append(out, s.members.membershipProof(signers...)...)
@@ -25,7 +26,7 @@ func (s *State) ClaimStatements(id DocID) [][]byte {
 // ChainStatements returns the statements that prove, given the network's root key, what an instance's
 // owner orders and which nodes claim to run it. It includes only the claims that count and that keep
 // accepts. It returns nil for an instance that is not live. Do not modify the byte slices.
-func (s *State) ChainStatements(id DocID, keep func(Claim) bool) [][]byte {
+func (s *State) ChainStatements(id appspec.DocID, keep func(Claim) bool) [][]byte {
 	view := s.View()
 	spec, ok := view.Instance(id.String())
 	if !ok {
@@ -39,7 +40,7 @@ func (s *State) ChainStatements(id DocID, keep func(Claim) bool) [][]byte {
 			claims, who = append(claims, r.raw), append(who, r.key.node)
 		}
 	}
-	vouches, signers := s.vouchStatements([]DocID{id}, who)
+	vouches, signers := s.vouchStatements([]appspec.DocID{id}, who)
 	members := s.members.membershipProof(sortedKeys(append(who, signers...))...)
 	return slices.Concat(members, vouches, s.owners[spec.Owner].rawStatements(), s.docs.get(id).rawStatements(), claims)
 }
@@ -173,7 +174,7 @@ func compareRegs(a, b *claimReg) int {
 }
 
 // claimsOn returns the raw claims on an instance, also those that only report a copy, and their nodes without duplicates.
-func (s *State) claimsOn(id DocID) (claims [][]byte, nodes []stmt.Key) {
+func (s *State) claimsOn(id appspec.DocID) (claims [][]byte, nodes []stmt.Key) {
 	list := slices.SortedFunc(slices.Values(s.byDoc.get(id)), func(a, b *claimReg) int {
 		return cmp.Or(a.key.node.Compare(b.key.node), cmp.Compare(a.key.slot, b.key.slot), a.key.owner.Compare(b.key.owner))
 	})

@@ -8,6 +8,7 @@ import (
 
 	"pgregory.net/rapid"
 
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/stmt"
 )
 
@@ -58,7 +59,7 @@ func TestMeshStatementsIncludeRemovals(t *testing.T) {
 	w.admit("olga", stmt.RoleOwner)
 	w.admit("n1", stmt.RoleNode)
 	a := w.author("olga", nil)
-	id, created, err := a.Create(Spec{Name: "hello"})
+	id, created, err := a.Create(appspec.Spec{Name: "hello"})
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"slices"
 
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/stmt"
 )
 
@@ -30,11 +31,11 @@ type Publication struct {
 func (p Publication) validate() error {
 	switch {
 	case p.Slot < 0 || p.Slot >= MaxPublications:
-		return fmt.Errorf("%w: a publication in slot %d", ErrInvalid, p.Slot)
-	case p.Pack != "" && !stmt.IsCID(p.Pack), !isValidWord(p.Proof), (p.Pack == "") != (p.Proof == ""):
-		return fmt.Errorf("%w: a publication needs a CID and a proof, or neither", ErrInvalid)
+		return fmt.Errorf("%w: a publication in slot %d", stmt.ErrInvalid, p.Slot)
+	case p.Pack != "" && !stmt.IsCID(p.Pack), !appspec.IsValidWord(p.Proof), (p.Pack == "") != (p.Proof == ""):
+		return fmt.Errorf("%w: a publication needs a CID and a proof, or neither", stmt.ErrInvalid)
 	case p.Packages != "" && (p.Pack == "" || !stmt.IsCID(p.Packages)):
-		return fmt.Errorf("%w: published packages need a CID and a pack", ErrInvalid)
+		return fmt.Errorf("%w: published packages need a CID and a pack", stmt.ErrInvalid)
 	}
 	return nil
 }

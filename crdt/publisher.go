@@ -8,6 +8,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/internal/noderecord"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/internal/lists"
@@ -193,7 +194,7 @@ func (o *Publisher) SignClaimChanges(s *State, self stmt.Key, sign Signer, anew 
 	var bad []error
 	room := s.claimRoom(self)
 	for _, c := range o.Claims {
-		doc, err := ParseDocID(c.Instance)
+		doc, err := appspec.ParseDocID(c.Instance)
 		if err != nil {
 			bad = append(bad, err)
 			continue

@@ -6,6 +6,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/internal/lists"
 )
@@ -19,7 +20,7 @@ type Record struct {
 	Time   time.Time // by the author's clock; zero if unknown
 	Verb   string    // such as "ship"; "" if the record was made afterwards
 	// Spec is the whole spec, without its delegates. It has only ID and Owner in an erased record.
-	Spec Spec
+	Spec appspec.Spec
 	// Secrets are those that the release has changed, or all that the deletion has removed. A delegate's record has none.
 	Secrets []SecretChange
 	// Kept are the values that an earlier release has replaced, and that the fallback of Spec still needs.
@@ -62,18 +63,18 @@ type recordContent struct {
 	Secrets      []SecretChange `cbor:"secrets,omitempty"`
 	Kept         []KeptSecret   `cbor:"kept,omitempty"`
 	AfterFailure bool           `cbor:"failed,omitempty"`
-	Turns        Turns          `cbor:"turns,omitzero"`
+	Turns        appspec.Turns  `cbor:"turns,omitzero"`
 }
 
 // EncodeSpec returns all values of a spec and its generation, as a root has them. It omits ID, Owner, Delegates and
 // what a View fills. Errors wrap ErrInvalid.
-func EncodeSpec(s Spec) ([]byte, error) {
-	ops, err := s.opsFrom(&Spec{})
+func EncodeSpec(s appspec.Spec) ([]byte, error) {
+	ops, err := s.OpsFrom(&appspec.Spec{})
 	if err != nil {
 		return nil, err
 	}
-	ops = append(valuesAfter(ops, nil), Op{Key: keyGeneration, Value: stmt.AppendUint(nil, s.Generation)})
-	sortOps(ops)
+	ops = append(valuesAfter(ops, nil), appspec.Op{Key: appspec.KeyGeneration, Value: stmt.AppendUint(nil, s.Generation)})
+	appspec.SortOps(ops)
 	out := stmt.AppendMap(nil, len(ops))
 	for _, op := range ops {
 		out = append(stmt.AppendText(out, op.Key), op.Value...)
@@ -82,15 +83,15 @@ func EncodeSpec(s Spec) ([]byte, error) {
 }
 
 // DecodeSpec reads the result of EncodeSpec. Errors wrap ErrInvalid.
-func DecodeSpec(raw []byte) (s Spec, err error) {
-	var ops []Op
+func DecodeSpec(raw []byte) (s appspec.Spec, err error) {
+	var ops []appspec.Op
 	if err = stmt.CheckCanonical(raw); err == nil {
 		ops, err = readOps(raw)
 	}
 	if err != nil {
-		return s, fmt.Errorf("%w: spec: %w", ErrInvalid, err)
+		return s, fmt.Errorf("%w: spec: %w", stmt.ErrInvalid, err)
 	}
-	s.setValues(slices.DeleteFunc(ops, func(op Op) bool { return isNull(op.Value) }))
+	s.SetValues(slices.DeleteFunc(ops, func(op appspec.Op) bool { return appspec.IsNull(op.Value) }))
 	return s, nil
 }
 
@@ -113,7 +114,7 @@ func (a *Author) SignRecord(r Record) (raws [][]byte, err error) {
 		return nil, err
 	}
 	b := recordBody{Sum: sha256.Sum256(content), Deleted: r.Deleted, DropsFrom: uint64(r.DropsFrom)}
-	if b.Instance, err = ParseDocID(r.Spec.ID); err != nil {
+	if b.Instance, err = appspec.ParseDocID(r.Spec.ID); err != nil {
 		return nil, err
 	}
 	st := stmt.Statement{Kind: stmt.KindRecord, Network: a.state.network, Author: stmt.KeyOf(a.key), Epoch: r.Spec.Generation, Seq: uint64(r.Number)}
@@ -188,7 +189,7 @@ func (v *View) RecordOwners() (owners []stmt.Key) {
 }
 
 func (v *View) recordParts(owner stmt.Key, id string) []*recordPart {
-	doc, err := ParseDocID(id)
+	doc, err := appspec.ParseDocID(id)
 	if err != nil && id != "" {
 		return nil
 	}

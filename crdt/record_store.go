@@ -6,6 +6,7 @@ import (
 	"math"
 	"slices"
 
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/internal/lists"
 )
@@ -28,21 +29,21 @@ const (
 // recordBody is the body of a record statement. In the envelope, Seq is the record's number. Epoch is the spec's
 // generation, or for a deletion the number of the owner's deletions.
 type recordBody struct {
-	Instance  DocID    `cbor:"inst"`
-	Owner     stmt.Key `cbor:"own,omitzero"` // only from a delegate
-	Deleted   bool     `cbor:"gone,omitempty"`
-	DropsFrom uint64   `cbor:"drop,omitempty"`
-	Sum       stmt.ID  `cbor:"sum"` // of the data of all parts
-	Part      int      `cbor:"part,omitempty"`
-	Data      []byte   `cbor:"data"`
+	Instance  appspec.DocID `cbor:"inst"`
+	Owner     stmt.Key      `cbor:"own,omitzero"` // only from a delegate
+	Deleted   bool          `cbor:"gone,omitempty"`
+	DropsFrom uint64        `cbor:"drop,omitempty"`
+	Sum       stmt.ID       `cbor:"sum"` // of the data of all parts
+	Part      int           `cbor:"part,omitempty"`
+	Data      []byte        `cbor:"data"`
 }
 
 func (b *recordBody) validate(st *stmt.Statement) error {
 	switch {
-	case st.Seq < 1 || st.Seq > math.MaxInt32 || !isValidCounter(st.Epoch) || b.Part < 0 || b.Part >= maxRecordParts:
-		return fmt.Errorf("%w: part %d of record %d", ErrInvalid, b.Part, st.Seq)
+	case st.Seq < 1 || st.Seq > math.MaxInt32 || !appspec.IsValidCounter(st.Epoch) || b.Part < 0 || b.Part >= maxRecordParts:
+		return fmt.Errorf("%w: part %d of record %d", stmt.ErrInvalid, b.Part, st.Seq)
 	case !b.Owner.IsZero() && (b.Owner == st.Author || b.Deleted || b.Part >= maxDelegateParts):
-		return fmt.Errorf("%w: a delegate's record of a deletion, or in more than %d parts", ErrInvalid, maxDelegateParts)
+		return fmt.Errorf("%w: a delegate's record of a deletion, or in more than %d parts", stmt.ErrInvalid, maxDelegateParts)
 	}
 	return nil
 }
@@ -51,7 +52,7 @@ func (b *recordBody) validate(st *stmt.Statement) error {
 // so Views and forks share it.
 type recordPart struct {
 	rec
-	doc       DocID
+	doc       appspec.DocID
 	deleted   bool
 	sum       stmt.ID
 	index     int
@@ -136,7 +137,7 @@ func selectRecords(parts []*recordPart, room uint64) []*recordPart {
 		}
 	}
 	var newer *recordPart // the last part of the series that has an age
-	lastOf := map[DocID]*recordPart{}
+	lastOf := map[appspec.DocID]*recordPart{}
 	for n, p := range parts {
 		switch {
 		case p.deleted:

@@ -10,6 +10,7 @@ import (
 
 	"pgregory.net/rapid"
 
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/stmt"
 )
 
@@ -17,13 +18,13 @@ import (
 type recorded struct {
 	*world
 	olga *Author
-	spec Spec
+	spec appspec.Spec
 }
 
 func newRecorded(w *world, budget uint64) *recorded {
 	w.member(stmt.MemberBody{Key: pub("olga"), Role: stmt.RoleOwner, Budget: budget})
 	r := &recorded{world: w, olga: w.author("olga", nil)}
-	_, raws, err := r.olga.Create(Spec{Name: "web", Pack: testPack, Env: map[string]string{"A": ""}, Delegates: []stmt.Key{pub("ci")}})
+	_, raws, err := r.olga.Create(appspec.Spec{Name: "web", Pack: testPack, Env: map[string]string{"A": ""}, Delegates: []stmt.Key{pub("ci")}})
 	r.keep(raws, err)
 	r.spec = r.olga.Instances()[0]
 	return r
@@ -64,9 +65,9 @@ func (r *recorded) numbers() (list []int) {
 
 func TestTheLargestRecordCountsOnlyWhole(t *testing.T) {
 	r := newRecorded(newWorld(t), 0)
-	r.sign("olga", 1, 2*MaxSecrets)
+	r.sign("olga", 1, 2*appspec.MaxSecrets)
 	got := r.merge().View().Records(pub("olga"), r.spec.ID)
-	if len(got) != 1 || len(got[0].Secrets) != 2*MaxSecrets || got[0].Spec.ReleaseID() != r.spec.ReleaseID() || !got[0].Time.Equal(testNow) {
+	if len(got) != 1 || len(got[0].Secrets) != 2*appspec.MaxSecrets || got[0].Spec.ReleaseID() != r.spec.ReleaseID() || !got[0].Time.Equal(testNow) {
 		t.Fatalf("got %d records, want the whole one", len(got))
 	}
 	if r.raws = r.raws[:len(r.raws)-1]; len(r.numbers()) > 0 {
@@ -86,7 +87,7 @@ func TestADelegateKeepsItsOwnRecordsUntilItIsRemoved(t *testing.T) {
 	if got := r.merge().View().Records(pub("olga"), r.spec.ID)[1]; got.Author != pub("ci") || got.Secrets != nil {
 		t.Error("a delegate has recorded secrets, or named the owner as the author")
 	}
-	r.keep(r.olga.Set(r.spec.ID, func(s *Spec) { s.Delegates = nil }))
+	r.keep(r.olga.Set(r.spec.ID, func(s *appspec.Spec) { s.Delegates = nil }))
 	if _, err := r.merge().Apply(r.sign("ci", 14, 0)[0], testNow); !errors.Is(err, stmt.ErrAuthority) || !slices.Equal(r.numbers(), []int{1}) {
 		t.Errorf("after its removal: %v, with the records %v", err, r.numbers())
 	}
@@ -101,7 +102,7 @@ func TestADeletionLeavesOneRecordUntilItIsErased(t *testing.T) {
 	if len(left) != 1 || left[0].Spec.Name != "web" || len(r.numbers()) > 0 {
 		t.Fatalf("the deletion has left %+v, and the releases %v", left, r.numbers())
 	}
-	left[0].Number, left[0].Spec = 2, Spec{ID: r.spec.ID}
+	left[0].Number, left[0].Spec = 2, appspec.Spec{ID: r.spec.ID}
 	r.keep(r.olga.SignRecord(left[0]))
 	if raws := r.merge().View().RecordStatements(pub("olga"), ""); len(raws) != 1 || bytes.Contains(raws[0], []byte(testPack)) {
 		t.Error("the erased record is still stored")
@@ -120,12 +121,12 @@ func TestRecordsConvergeInWhatABudgetLeaves(t *testing.T) {
 		case 3:
 			r.sign("olga", 20, 2)
 		case 1:
-			r.keep(r.olga.Set(r.spec.ID, func(s *Spec) { s.Delegates = nil }))
+			r.keep(r.olga.Set(r.spec.ID, func(s *appspec.Spec) { s.Delegates = nil }))
 		case 2:
 			r.keep(r.olga.Delete(r.spec.ID))
 			r.keep(r.olga.SignRecord(Record{Number: 1, Spec: r.spec, Deleted: true}))
 		}
-		_, raws, err := r.olga.Create(Spec{Name: "later", Pack: testPack})
+		_, raws, err := r.olga.Create(appspec.Spec{Name: "later", Pack: testPack})
 		r.keep(raws, err)
 		a, b, older := r.state(), r.state(), r.state()
 		applyAll(a, slices.Concat(shuffled(t, r.raws), r.raws))

@@ -9,6 +9,7 @@ import (
 	"strconv"
 	"testing"
 
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/internal/codes"
 	"github.com/formthefog/formation/internal/fence"
@@ -24,40 +25,40 @@ const releasedFormerPack = "bafyreihdwdcefgh4dqkjv67uzcmw7ojee6xedzdetojuzjevten
 var releasedOwner = pub("olga")
 
 // releasedSpec sets every field that bac285a6 signs, except Grant, which excludes a fence.
-func releasedSpec() Spec {
-	s := Spec{
-		Name: "shop", Pack: testPack, Replicas: 3, Phase: PhaseStopped, Restart: 4, Recreate: 5, Term: 6,
-		VCPU: 2, MemoryBytes: 1 << 30, Reservation: Reservation{Bytes: 1 << 28, Of: 1 << 30}, DiskBytes: 7 << 30, Disk: "second.5", GPU: "a100:1",
+func releasedSpec() appspec.Spec {
+	s := appspec.Spec{
+		Name: "shop", Pack: testPack, Replicas: 3, Phase: appspec.PhaseStopped, Restart: 4, Recreate: 5, Term: 6,
+		VCPU: 2, MemoryBytes: 1 << 30, Reservation: appspec.Reservation{Bytes: 1 << 28, Of: 1 << 30}, DiskBytes: 7 << 30, Disk: "second.5", GPU: "a100:1",
 		Env: map[string]string{"COLOUR": "blue", "NEW": "1"}, SSHKeys: []string{"ssh-ed25519 AAAA olga"}, KitKeys: []string{"kit"},
 		Expose: []string{"80/tcp public", "53/udp"}, Domains: []string{"shop.test"}, Labels: map[string]string{"disk": "ssd", "formd.volumes": "kept"},
-		Region: "eu", Partition: PartitionFence, Voters: []stmt.Key{pub("n1"), pub("n2"), pub("n3")},
+		Region: "eu", Partition: appspec.PartitionFence, Voters: []stmt.Key{pub("n1"), pub("n2"), pub("n3")},
 		Operators: []stmt.Key{pub("n1")}, AnyHost: true, Leaving: []stmt.Key{pub("n2")}, PackProofs: []string{"proof"}, PublicChain: true,
-		Sleep: 300, Paused: true, Replicate: ReplicateSync, Copies: 4, HeldFor: []string{"$TOKEN"}, Needs: []string{"db"},
-		Moves:     map[int]Move{0: {ID: "move", To: pub("n3")}},
-		Takeovers: map[int]Takeover{1: {Node: pub("n2"), Era: 2, After: 9, AcceptLoss: true, Restore: "upload", Floor: 8}},
-		Restores:  map[int]Restore{2: {ID: "upload", Command: "form restore shop.backup", On: pub("n1"), Required: true}},
-		Backups:   Backups{Seconds: 3600, Keep: "last=7"}, JobsPaused: true,
-		Jobs: map[string]Job{
+		Sleep: 300, Paused: true, Replicate: appspec.ReplicateSync, Copies: 4, HeldFor: []string{"$TOKEN"}, Needs: []string{"db"},
+		Moves:     map[int]appspec.Move{0: {ID: "move", To: pub("n3")}},
+		Takeovers: map[int]appspec.Takeover{1: {Node: pub("n2"), Era: 2, After: 9, AcceptLoss: true, Restore: "upload", Floor: 8}},
+		Restores:  map[int]appspec.Restore{2: {ID: "upload", Command: "form restore shop.backup", On: pub("n1"), Required: true}},
+		Backups:   appspec.Backups{Seconds: 3600, Keep: "last=7"}, JobsPaused: true,
+		Jobs: map[string]appspec.Job{
 			"sweep": {Cron: "0 3 * * *", Zone: "Europe/Berlin", Command: []string{"sweep", "-v"}, Seconds: 60, Service: "web", FromPack: true, Added: 1},
 		},
 		Delegates: []stmt.Key{pub("ci")}, Unknown: map[string][]byte{"later": {0x07}},
 	}
 	s.SetFence(fence.Fence{Egress: "a.test", Isolated: true, Expires: 4_000_000_000, FromFile: true})
-	s.Fallback = Fallback{
+	s.Fallback = appspec.Fallback{
 		From: 1, For: s.ReleaseID(), Seconds: 120, Pack: releasedFormerPack, Disk: "first.3", Restart: 2, Recreate: 3,
 		VCPU: 1, MemoryBytes: 1 << 29, Borrowed: 1 << 27, DiskBytes: 6 << 30, Expose: []string{"80/tcp"},
 		Env: map[string]string{"COLOUR": "red"}, NewEnv: []string{"NEW"}, SSHKeys: []string{"ssh-ed25519 BBBB olga"}, OtherKeys: true,
-		Jobs: map[string]Job{"mail": {Cron: "@daily", Command: []string{"mail"}, FromPack: true}}, OtherJobs: true,
-		Secrets: []FormerSecret{{Name: "TOKEN", Env: true, Sum: slices.Repeat([]byte{1}, 32)}},
+		Jobs: map[string]appspec.Job{"mail": {Cron: "@daily", Command: []string{"mail"}, FromPack: true}}, OtherJobs: true,
+		Secrets: []appspec.FormerSecret{{Name: "TOKEN", Env: true, Sum: slices.Repeat([]byte{1}, 32)}},
 	}
 	return s
 }
 
-func releasedConfidentialSpec() Spec {
-	return Spec{Name: "vault", Pack: testPack, Replicas: 1, Phase: PhaseRunning, Grant: &Grant{
-		Simulated: true, Time: 1_750_000_000, Firmware: map[string]FirmwareLevels{"milan": {Boot: 1, TEE: 2, SNP: 3, Microcode: 4}},
+func releasedConfidentialSpec() appspec.Spec {
+	return appspec.Spec{Name: "vault", Pack: testPack, Replicas: 1, Phase: appspec.PhaseRunning, Grant: &appspec.Grant{
+		Simulated: true, Time: 1_750_000_000, Firmware: map[string]appspec.FirmwareLevels{"milan": {Boot: 1, TEE: 2, SNP: 3, Microcode: 4}},
 		Chips: [][]byte{{1, 2}}, RevocationLists: [][]byte{{3, 4}}, PlainPeers: []string{"shop"},
-		Slots: []SlotGrant{{Slot: 1, Rewinds: 2, Filled: true, FormerKey: []byte{5, 6}}},
+		Slots: []appspec.SlotGrant{{Slot: 1, Rewinds: 2, Filled: true, FormerKey: []byte{5, 6}}},
 	}}
 }
 
@@ -86,7 +87,7 @@ func releasedCopy(instance string) Claim {
 	}}
 }
 
-func releasedRecord(s Spec) Record {
+func releasedRecord(s appspec.Spec) Record {
 	return Record{
 		Number: 2, Author: pub("ci"), Time: testNow, Verb: "ship", Spec: s, AfterFailure: true, DropsFrom: 1,
 		Secrets: []SecretChange{{Was: KeptSecret{Name: "TOKEN", Env: true, Sum: stmt.ID{1}, Box: []byte("earlier")}, Now: stmt.ID{2}}},
@@ -124,7 +125,7 @@ func TestSignsTheSameBytesAsTheRelease(t *testing.T) {
 	add("claim", nil, w.claim("n1", 3, 4, releasedClaim(id), false))
 	add("copy", nil, w.claim("n2", 3, 4, releasedCopy(id), false))
 	previous, _ := shop.Previous()
-	for _, s := range []Spec{shop, previous, releasedConfidentialSpec()} {
+	for _, s := range []appspec.Spec{shop, previous, releasedConfidentialSpec()} {
 		got["release IDs"] = append(got["release IDs"], strconv.FormatUint(s.ReleaseID(), 10))
 	}
 	want := readReleasedBytes(t)
@@ -150,8 +151,8 @@ func TestReadsEveryValueThatTheReleaseSigned(t *testing.T) {
 			t.Errorf("%s:\n got %+v\nwant %+v", what, got, want)
 		}
 	}
-	find := func(want Spec) (got, completed Spec) {
-		got, _ = lists.Find(v.InstancesOf(releasedOwner), func(s Spec) bool { return s.Name == want.Name })
+	find := func(want appspec.Spec) (got, completed appspec.Spec) {
+		got, _ = lists.Find(v.InstancesOf(releasedOwner), func(s appspec.Spec) bool { return s.Name == want.Name })
 		want.ID, want.Owner, want.Generation, want.Epoch, want.ChangedBy = got.ID, releasedOwner, 1, 1, releasedOwner
 		want.Vouches = got.Vouches
 		return got, want

@@ -6,6 +6,7 @@ import (
 	"errors"
 	"slices"
 
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/stmt"
 )
 
@@ -15,7 +16,7 @@ import (
 // slotTag is one entry of stmt.NodeCopies.Slots.
 type slotTag [9]byte
 
-func tagSlot(instance DocID, slot int) (t slotTag) {
+func tagSlot(instance appspec.DocID, slot int) (t slotTag) {
 	copy(t[:], instance[:8])
 	t[8] = byte(slot)
 	return t
@@ -51,11 +52,11 @@ func listedCopies(revocation rec) []stmt.NodeCopies {
 
 // RemovedHosts returns the nodes that had a copy of a slot when they were removed from the network. If
 // the spec names hosts, only those count, so that no stranger can hold a replica back.
-func (v *View) RemovedHosts(spec *Spec, slot int) (nodes []stmt.Key) {
+func (v *View) RemovedHosts(spec *appspec.Spec, slot int) (nodes []stmt.Key) {
 	if len(v.removedCopies) == 0 {
 		return nil
 	}
-	id, err := ParseDocID(spec.ID)
+	id, err := appspec.ParseDocID(spec.ID)
 	if err != nil { // no revocation can name such an instance
 		return nil
 	}
@@ -71,7 +72,7 @@ func (v *View) RemovedHosts(spec *Spec, slot int) (nodes []stmt.Key) {
 }
 
 // hasTrusted is like MayRun, but ignores membership and the withdrawal of a vouch.
-func (v *View) hasTrusted(spec *Spec, node stmt.Key) bool {
+func (v *View) hasTrusted(spec *appspec.Spec, node stmt.Key) bool {
 	return len(spec.Operators) == 0 || slices.Contains(spec.Leaving, node) || slices.ContainsFunc(spec.Operators, func(k stmt.Key) bool {
 		_, vouched := v.VouchesBy(k).For(node)
 		return k == node || vouched
@@ -92,7 +93,7 @@ func (s Local) CopiesRemovedWith(key stmt.Key) []stmt.NodeCopies {
 		if iv.spec == nil || !iv.spec.HasCopies() {
 			continue
 		}
-		id, _ := ParseDocID(iv.spec.ID) // the View has formatted it
+		id, _ := appspec.ParseDocID(iv.spec.ID) // the View has formatted it
 		for _, c := range s.byDoc.get(id) {
 			if c.key.owner != iv.spec.Owner || c.isTombstone() || !showsData(c.toClaim()) {
 				continue

@@ -5,6 +5,7 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/stmt"
 )
 
@@ -12,7 +13,7 @@ func TestARevocationKeepsTheSignOfANodesData(t *testing.T) {
 	w, node := newWorld(t), pub("n1")
 	w.admit("n1", stmt.RoleNode)
 	w.admit("olga", stmt.RoleOwner)
-	id, raws, err := w.author("olga", nil).Create(Spec{Name: "db", Replicate: ReplicateSync})
+	id, raws, err := w.author("olga", nil).Create(appspec.Spec{Name: "db", Replicate: appspec.ReplicateSync})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -31,15 +32,15 @@ func TestARevocationKeepsTheSignOfANodesData(t *testing.T) {
 	applyAll(witness, w.raws)
 	applyAll(newcomer, witness.Held())
 	for name, tt := range map[string]struct {
-		spec       Spec
+		spec       appspec.Spec
 		slot, want int
 	}{
-		"any host":                   {Spec{}, 0, 1},
-		"a slot that never started":  {Spec{}, 1, 0},
-		"a slot whose data survives": {Spec{}, 2, 0},
-		"a named host":               {Spec{Operators: []stmt.Key{node}}, 0, 1},
-		"a leaving host":             {Spec{Operators: []stmt.Key{pub("n2")}, Leaving: []stmt.Key{node}}, 0, 1},
-		"no host":                    {Spec{Operators: []stmt.Key{pub("n2")}}, 0, 0},
+		"any host":                   {appspec.Spec{}, 0, 1},
+		"a slot that never started":  {appspec.Spec{}, 1, 0},
+		"a slot whose data survives": {appspec.Spec{}, 2, 0},
+		"a named host":               {appspec.Spec{Operators: []stmt.Key{node}}, 0, 1},
+		"a leaving host":             {appspec.Spec{Operators: []stmt.Key{pub("n2")}, Leaving: []stmt.Key{node}}, 0, 1},
+		"no host":                    {appspec.Spec{Operators: []stmt.Key{pub("n2")}}, 0, 0},
 	} {
 		tt.spec.ID = id
 		for _, s := range []*State{witness, newcomer} {

@@ -5,6 +5,7 @@ import (
 	"math"
 	"slices"
 
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/internal/lists"
 )
@@ -24,7 +25,7 @@ const (
 	maxWitnessed = 4 * MaxInstances
 )
 
-func segmentOf(d DocID) int { return int(d[0] >> 5) }
+func segmentOf(d appspec.DocID) int { return int(d[0] >> 5) }
 
 // cutoffBody deletes the instances of a segment that were created from round 1 until before the statement's round,
 // except those in Keep.
@@ -36,7 +37,7 @@ type cutoffBody struct {
 
 type keptInstance struct {
 	_     struct{} `cbor:",toarray"`
-	ID    DocID
+	ID    appspec.DocID
 	Round uint64 // of its creation; 0 stands for any, because the writer lacked the document
 }
 
@@ -46,11 +47,11 @@ func (b ownerBody) checkCutoff(round uint64) error {
 		return nil
 	}
 	if round < 1 || round > maxRound || c.Segment < 0 || c.Segment >= numSegments || len(b.Live)+len(b.Dead)+len(b.Devices)+len(b.Gone) > 0 {
-		return fmt.Errorf("%w: cutoff of segment %d before round %d", ErrInvalid, c.Segment, round)
+		return fmt.Errorf("%w: cutoff of segment %d before round %d", stmt.ErrInvalid, c.Segment, round)
 	}
 	for i, k := range c.Keep {
 		if segmentOf(k.ID) != c.Segment || k.Round >= round || i > 0 && compareDocs(c.Keep[i-1].ID, k.ID) >= 0 {
-			return fmt.Errorf("%w: a cutoff keeps %s out of order, or outside its range", ErrInvalid, k.ID)
+			return fmt.Errorf("%w: a cutoff keeps %s out of order, or outside its range", stmt.ErrInvalid, k.ID)
 		}
 	}
 	return nil
@@ -70,9 +71,9 @@ func newOwnerStmt(st *stmt.Statement, read *Decoded) *ownerStmt {
 }
 
 // cutsOff reports whether the cutoff s deletes an instance of its segment. Round 0 asks whether s may do so.
-func (s *ownerStmt) cutsOff(id DocID, round uint64) bool {
+func (s *ownerStmt) cutsOff(id appspec.DocID, round uint64) bool {
 	keep := s.body.Cutoff.Keep
-	at, isKept := slices.BinarySearchFunc(keep, id, func(k keptInstance, id DocID) int { return compareDocs(k.ID, id) })
+	at, isKept := slices.BinarySearchFunc(keep, id, func(k keptInstance, id appspec.DocID) int { return compareDocs(k.ID, id) })
 	return max(round, 1) < s.round && (!isKept || keep[at].Round != 0 && keep[at].Round != round)
 }
 
@@ -118,11 +119,11 @@ func (o *ownerState) segments() (all [numSegments]segmentState) {
 func (o *ownerState) hasRounds() bool { return o.segments() != [numSegments]segmentState{} }
 
 // isDeleted reports whether a page or a cutoff deletes the instance with this ID and counter. o may be nil.
-func (o *ownerState) isDeleted(id DocID, counter uint64) bool {
+func (o *ownerState) isDeleted(id appspec.DocID, counter uint64) bool {
 	return o != nil && !o.closed && (o.dead[id] || o.isCutOff(id, counter>>roundShift))
 }
 
-func (o *ownerState) isCutOff(id DocID, round uint64) bool {
+func (o *ownerState) isCutOff(id appspec.DocID, round uint64) bool {
 	if round == 0 {
 		return false
 	}
@@ -136,7 +137,7 @@ func (o *ownerState) isCutOff(id DocID, round uint64) bool {
 
 // listedLive returns the instances that st lists as live, unless a later cutoff has replaced that list. first is the
 // round of its segment's latest cutoff.
-func (o *ownerState) listedLive(st *ownerStmt, first uint64) (live []DocID) {
+func (o *ownerState) listedLive(st *ownerStmt, first uint64) (live []appspec.DocID) {
 	if st.round > 0 && st.round < first {
 		return nil
 	} else if st.body.Cutoff == nil {
@@ -155,7 +156,7 @@ func (o *ownerState) listedLive(st *ownerStmt, first uint64) (live []DocID) {
 func (s *State) witnessDeletion(d *document) {
 	o := s.owners[d.owner]
 	if s.isLocal && d.counter>>roundShift > 0 && s.members.budget[d.owner] == 0 {
-		o.witnessed = slices.Concat(o.witnessed[max(0, len(o.witnessed)+1-maxWitnessed):], []DocID{d.id})
+		o.witnessed = slices.Concat(o.witnessed[max(0, len(o.witnessed)+1-maxWitnessed):], []appspec.DocID{d.id})
 	}
 }
 

@@ -9,6 +9,7 @@ import (
 
 	"pgregory.net/rapid"
 
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/internal/testing/testtier"
 )
@@ -75,7 +76,7 @@ func (c *churn) submit(node int, raws [][]byte, err error) {
 
 // aim makes the next instance of a land in segment 0, so that few instances fill many rounds.
 func aim(a *Author) *Author {
-	for segmentOf(InstanceID(a.owner, a.device, a.counter)) != 0 {
+	for segmentOf(appspec.InstanceID(a.owner, a.device, a.counter)) != 0 {
 		a.counter++
 	}
 	return a
@@ -83,7 +84,7 @@ func aim(a *Author) *Author {
 
 // add returns "" if the owner or the node refuses the instance.
 func (c *churn) add(a *Author, node int) string {
-	id, raws, err := aim(a).Create(Spec{Name: "box"})
+	id, raws, err := aim(a).Create(appspec.Spec{Name: "box"})
 	if errors.Is(err, ErrQuota) || c.nodes[node].CheckRounds(c.peek(raws)) != nil {
 		return ""
 	}
@@ -138,9 +139,9 @@ func (c *churn) requireLive(s *State) {
 
 // copyAsOlderWriter signs the page of id as the released versions do: in round 0, with all that they see.
 func (c *churn) copyAsOlderWriter(node int, id string) {
-	doc, err := ParseDocID(id)
+	doc, err := appspec.ParseDocID(id)
 	c.check(err)
-	page := map[DocID]bool{}
+	page := map[appspec.DocID]bool{}
 	for _, st := range c.nodes[node].owners[pub("olga")].stmts {
 		for _, d := range slices.Concat(st.body.Live, st.body.Dead) {
 			if pageOf(d) == pageOf(doc) {
@@ -203,11 +204,11 @@ func TestArbitraryCutoffsMergeInAnyOrder(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		c := newChurn(t, 2)
 		for range 12 {
-			round, page, cutoff := rapid.Uint64Range(0, 4).Draw(t, "round"), map[DocID]bool{}, &cutoffBody{}
+			round, page, cutoff := rapid.Uint64Range(0, 4).Draw(t, "round"), map[appspec.DocID]bool{}, &cutoffBody{}
 			for n := range byte(3) {
 				if v := rapid.Uint64Range(0, 4).Draw(t, "value"); v < max(round, 2) {
-					page[DocID{n}] = v%2 == 1
-					cutoff.Keep = append(cutoff.Keep, keptInstance{ID: DocID{n}, Round: v % max(round, 1)})
+					page[appspec.DocID{n}] = v%2 == 1
+					cutoff.Keep = append(cutoff.Keep, keptInstance{ID: appspec.DocID{n}, Round: v % max(round, 1)})
 				}
 			}
 			b := bodyOfPage(page)
@@ -232,13 +233,13 @@ func TestMalformedCutoffsAreRefused(t *testing.T) {
 	for name, b := range map[string]ownerBody{
 		"high segment":     {Cutoff: &cutoffBody{Segment: numSegments}},
 		"negative segment": {Cutoff: &cutoffBody{Segment: -1}},
-		"with a page":      {Cutoff: &cutoffBody{}, Live: []DocID{{1}}},
-		"other segment":    {Cutoff: &cutoffBody{Keep: []keptInstance{{ID: DocID{255}}}}},
+		"with a page":      {Cutoff: &cutoffBody{}, Live: []appspec.DocID{{1}}},
+		"other segment":    {Cutoff: &cutoffBody{Keep: []keptInstance{{ID: appspec.DocID{255}}}}},
 		"later round":      {Cutoff: &cutoffBody{Keep: []keptInstance{{Round: 2}}}},
 		"repeated":         {Cutoff: &cutoffBody{Keep: []keptInstance{{}, {}}}},
 	} {
 		body, err := stmt.Marshal(b)
-		if _, err := NewState(w.net, stmt.Key{}, NewModel()).Apply(w.register("olga", stmt.KindOwner, 2, 0, body, err), testNow); !errors.Is(err, ErrInvalid) {
+		if _, err := NewState(w.net, stmt.Key{}, NewModel()).Apply(w.register("olga", stmt.KindOwner, 2, 0, body, err), testNow); !errors.Is(err, stmt.ErrInvalid) {
 			t.Errorf("%s: %v", name, err)
 		}
 	}
@@ -315,7 +316,7 @@ func TestRecordAndCountOutlastACutoff(t *testing.T) {
 	a := c.laptop(0)
 	id := c.add(a, 0)
 	c.remove(a, 0, id)
-	record, err := a.SignRecord(Record{Number: 1, Deleted: true, Spec: Spec{ID: id, Name: "db"}})
+	record, err := a.SignRecord(Record{Number: 1, Deleted: true, Spec: appspec.Spec{ID: id, Name: "db"}})
 	c.submit(0, record, err)
 	c.cycle(0, 9)
 	c.compact(0)
@@ -386,7 +387,7 @@ func TestNodeThatHidesAllOthersCannotEndAnApp(t *testing.T) {
 	app := c.add(c.laptop(honest), honest)
 	for range 20 {
 		a := c.laptop(hostile)
-		id, raws, err := aim(a).Create(Spec{Name: "box", Labels: map[string]string{TasksLabel: "1"}})
+		id, raws, err := aim(a).Create(appspec.Spec{Name: "box", Labels: map[string]string{TasksLabel: "1"}})
 		c.submit(hostile, raws, err)
 		c.remove(a, hostile, id)
 		raws, err = a.Compact([][][]byte{c.nodes[hostile].OwnerStatements(a.owner)})

@@ -5,6 +5,7 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/internal/lists"
 )
@@ -25,7 +26,7 @@ const (
 const MaxScopes = 16
 
 // maxScopesText limits the Scopes in a statement, in bytes.
-const maxScopesText = MaxScopes * (len(ScopeDeploy) + MaxWord + 1)
+const maxScopesText = MaxScopes * (len(ScopeDeploy) + appspec.MaxWord + 1)
 
 // NewScopes checks words, each of which may be a list with commas. Errors wrap ErrInvalid.
 func NewScopes(words ...string) (Scopes, error) {
@@ -34,7 +35,7 @@ func NewScopes(words ...string) (Scopes, error) {
 		w = strings.TrimSpace(w)
 		verb, app, named := strings.Cut(w, ":")
 		if w != ScopeRead && w != ScopeAll && (!named || verb+":" != ScopeDeploy && verb+":" != ScopeShell || !stmt.IsLabel(app)) {
-			return "", fmt.Errorf("%w: %.80q is not read, deploy:APP, shell:APP or all", ErrInvalid, w)
+			return "", fmt.Errorf("%w: %.80q is not read, deploy:APP, shell:APP or all", stmt.ErrInvalid, w)
 		}
 		all = append(all, w)
 	}
@@ -43,7 +44,7 @@ func NewScopes(words ...string) (Scopes, error) {
 	}
 	slices.Sort(all)
 	if all = slices.Compact(all); len(all) > MaxScopes {
-		return "", fmt.Errorf("%w: %d scopes, at most %d", ErrInvalid, len(all), MaxScopes)
+		return "", fmt.Errorf("%w: %d scopes, at most %d", stmt.ErrInvalid, len(all), MaxScopes)
 	}
 	return Scopes(strings.Join(all, ",")), nil
 }
@@ -95,7 +96,7 @@ func (v *View) Device(owner, key stmt.Key) (Device, bool) {
 
 // withScopedDelegates returns the delegates of an instance, after the scopes of devices have added and
 // removed theirs. Nodes judge a change by the delegates alone, because a root cannot be taken back.
-func withScopedDelegates(s *Spec, devices ...Device) []stmt.Key {
+func withScopedDelegates(s *appspec.Spec, devices ...Device) []stmt.Key {
 	out := slices.Clone(s.Delegates)
 	for _, d := range devices {
 		if d.May == "" {
@@ -112,7 +113,7 @@ func withScopedDelegates(s *Spec, devices ...Device) []stmt.Key {
 // delegateByScopes makes d a delegate of exactly the instances that its scopes name.
 func (a *Author) delegateByScopes(d Device) (raws [][]byte, err error) {
 	for _, s := range a.Instances() {
-		set, err := a.Set(s.ID, func(s *Spec) { s.Delegates = withScopedDelegates(s, d) })
+		set, err := a.Set(s.ID, func(s *appspec.Spec) { s.Delegates = withScopedDelegates(s, d) })
 		if err != nil {
 			return nil, err
 		}
@@ -131,7 +132,7 @@ func checkDeployers(listed map[stmt.Key]deviceBody) error {
 	}
 	for _, app := range apps {
 		if lists.CountValues(listed, func(d deviceBody) bool { return d.toDevice().MayDeploy(app) }) > MaxDelegates {
-			return fmt.Errorf("%w: at most %d keys may deploy one instance", ErrInvalid, MaxDelegates)
+			return fmt.Errorf("%w: at most %d keys may deploy one instance", stmt.ErrInvalid, MaxDelegates)
 		}
 	}
 	return nil

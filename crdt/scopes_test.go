@@ -7,6 +7,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/stmt"
 )
 
@@ -18,7 +19,7 @@ func (w *world) keep(raws [][]byte, err error) {
 	w.raws = append(w.raws, raws...)
 }
 
-func (w *world) createSpec(a *Author, s Spec) string {
+func (w *world) createSpec(a *Author, s appspec.Spec) string {
 	id, raws, err := a.Create(s)
 	w.keep(raws, err)
 	return id
@@ -44,7 +45,7 @@ func TestScopesHaveOneSpelling(t *testing.T) {
 		{[]string{"read", "all"}, "all"},
 		{nil, ""}, {[]string{""}, ""}, {[]string{"deploy"}, ""}, {[]string{"deploy:"}, ""}, {[]string{"shell:A B"}, ""}, {[]string{"read:web"}, ""}, {[]string{"all", "root"}, ""},
 	} {
-		if got, err := NewScopes(tt.words...); got != tt.want || errors.Is(err, ErrInvalid) != (tt.want == "") {
+		if got, err := NewScopes(tt.words...); got != tt.want || errors.Is(err, stmt.ErrInvalid) != (tt.want == "") {
 			t.Errorf("%q: %q, %v", tt.words, got, err)
 		}
 	}
@@ -86,10 +87,10 @@ func TestScopesDecideWhichInstancesAKeyMayChange(t *testing.T) {
 	w := newWorld(t)
 	w.admit("olga", stmt.RoleOwner)
 	a := w.author("olga", nil)
-	ids := map[string]string{"web": w.createSpec(a, Spec{Name: "web"}), "db": w.createSpec(a, Spec{Name: "db"})}
+	ids := map[string]string{"web": w.createSpec(a, appspec.Spec{Name: "web"}), "db": w.createSpec(a, appspec.Spec{Name: "db"})}
 	changeable := func() (names []string) {
 		for _, name := range []string{"db", "later", "web"} {
-			if _, err := w.delegate("ci", "olga", w.raws).Set(ids[name], func(s *Spec) { s.Restart++ }); err == nil {
+			if _, err := w.delegate("ci", "olga", w.raws).Set(ids[name], func(s *appspec.Spec) { s.Restart++ }); err == nil {
 				names = append(names, name)
 			}
 		}
@@ -104,16 +105,16 @@ func TestScopesDecideWhichInstancesAKeyMayChange(t *testing.T) {
 			t.Errorf("a key that may %s changes %v", step.may, got)
 		}
 	}
-	ids["later"] = w.createSpec(a, Spec{Name: "later"})
+	ids["later"] = w.createSpec(a, appspec.Spec{Name: "later"})
 	if got := changeable(); len(got) != 3 {
 		t.Errorf("after another instance was created, it changes %v", got)
 	}
-	if _, err := w.delegate("ci", "olga", w.raws).Set(ids["web"], func(s *Spec) { s.Operators = []stmt.Key{pub("n1")} }); !errors.Is(err, ErrNotOwner) {
+	if _, err := w.delegate("ci", "olga", w.raws).Set(ids["web"], func(s *appspec.Spec) { s.Operators = []stmt.Key{pub("n1")} }); !errors.Is(err, ErrNotOwner) {
 		t.Errorf("it names a host: %v", err)
 	}
 	// Without the label, the root key could add hosts.
-	ids["named"] = w.createSpec(a, Spec{Name: "named", Operators: []stmt.Key{pub("n1")}, Labels: map[string]string{HostsLabel: HostsNamed}})
-	if _, err := w.delegate("ci", "olga", w.raws).Set(ids["named"], func(s *Spec) { s.Labels = nil }); !errors.Is(err, ErrNotOwner) {
+	ids["named"] = w.createSpec(a, appspec.Spec{Name: "named", Operators: []stmt.Key{pub("n1")}, Labels: map[string]string{appspec.HostsLabel: appspec.HostsNamed}})
+	if _, err := w.delegate("ci", "olga", w.raws).Set(ids["named"], func(s *appspec.Spec) { s.Labels = nil }); !errors.Is(err, ErrNotOwner) {
 		t.Errorf("it removes the label of the hosts: %v", err)
 	}
 }
@@ -124,8 +125,8 @@ func TestNoScopeCanKeepTheOwnerFromCreatingAnInstance(t *testing.T) {
 	for i := range MaxDelegates {
 		w.keep(a.SetDevice(Device{Key: pub(fmt.Sprint("ci", i)), May: []Scopes{"all", "deploy:web"}[i%2]}))
 	}
-	if _, err := a.SetDevice(Device{Key: pub("one more"), May: "all"}); !errors.Is(err, ErrInvalid) {
+	if _, err := a.SetDevice(Device{Key: pub("one more"), May: "all"}); !errors.Is(err, stmt.ErrInvalid) {
 		t.Errorf("a ninth key that may deploy web: %v", err)
 	}
-	w.createSpec(a, Spec{Name: "web"})
+	w.createSpec(a, appspec.Spec{Name: "web"})
 }

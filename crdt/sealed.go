@@ -36,7 +36,7 @@ type Sealed struct {
 
 func (w Sealed) validate() error {
 	if len(w.Nodes) > MaxSealedNodes || len(w.Box) == 0 && len(w.Nodes) > 0 || w.Expires < 0 || w.Expires > stmt.MaxTime {
-		return fmt.Errorf("%w: a box of %d bytes for %d nodes, until %d", ErrInvalid, len(w.Box), len(w.Nodes), w.Expires)
+		return fmt.Errorf("%w: a box of %d bytes for %d nodes, until %d", stmt.ErrInvalid, len(w.Box), len(w.Nodes), w.Expires)
 	}
 	return nil
 }

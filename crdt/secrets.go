@@ -7,6 +7,7 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/internal/lists"
 )
@@ -16,16 +17,12 @@ const (
 	// AwaitsSecrets starts the reason of a claim whose node lacks the instance's secrets. Other
 	// versions match on this text.
 	AwaitsSecrets = "waits for its secrets"
-	// MaxSecrets is the most secrets of one instance. Beyond it, the lowest names count.
-	MaxSecrets = 64
-	// MaxSecretName is the longest name of a secret in bytes.
-	MaxSecretName = 63
 	// MaxSecretValue is the largest value of a secret in bytes.
 	MaxSecretValue = 4 << 10
 	// MaxRecipients is the most nodes that a secret is encrypted to, besides its owner.
 	MaxRecipients = 8
 	// maxSecretNames is the most names stored for one instance, including removed ones.
-	maxSecretNames = 2 * MaxSecrets
+	maxSecretNames = 2 * appspec.MaxSecrets
 	// maxOwnerSecrets is the most names that one owner may have, including removed ones.
 	maxOwnerSecrets = 1024
 	maxSecretBox    = 6 << 10
@@ -45,20 +42,6 @@ type Secret struct {
 	// SetAt is when the owner set the value, in Unix seconds, by the owner's clock. New recipients
 	// do not change it.
 	SetAt int64
-}
-
-// SecretName reports whether s is a valid name for a secret: 1 to MaxSecretName characters of
-// [A-Za-z0-9_.-], not starting with "." or "-".
-func SecretName(s string) bool {
-	if s == "" || len(s) > MaxSecretName || s[0] == '.' || s[0] == '-' {
-		return false
-	}
-	for _, c := range []byte(s) {
-		if (c < 'a' || c > 'z') && (c < 'A' || c > 'Z') && (c < '0' || c > '9') && !strings.ContainsRune("_.-", rune(c)) {
-			return false
-		}
-	}
-	return true
 }
 
 // secretBody is the body of a secret statement, a register that the instance's owner writes. If
@@ -90,25 +73,25 @@ func decodeSecret(st *stmt.Statement) (*secretBody, error) {
 
 func (b *secretBody) validate() error {
 	switch {
-	case !SecretName(b.Name):
-		return fmt.Errorf("%w: secret name %.80q", ErrInvalid, b.Name)
+	case !appspec.SecretName(b.Name):
+		return fmt.Errorf("%w: secret name %.80q", stmt.ErrInvalid, b.Name)
 	case b.Gone && (len(b.Box) > 0 || b.Sum != stmt.ID{} || len(b.To) > 0 || b.Env):
-		return fmt.Errorf("%w: secret %s is removed and has a value", ErrInvalid, b.Name)
+		return fmt.Errorf("%w: secret %s is removed and has a value", stmt.ErrInvalid, b.Name)
 	case !b.Gone && (len(b.Box) == 0 || len(b.Box) > maxSecretBox || b.Sum == stmt.ID{}):
-		return fmt.Errorf("%w: secret %s with a box of %d bytes", ErrInvalid, b.Name, len(b.Box))
+		return fmt.Errorf("%w: secret %s with a box of %d bytes", stmt.ErrInvalid, b.Name, len(b.Box))
 	case len(b.To) > MaxRecipients:
-		return fmt.Errorf("%w: secret %s for %d nodes", ErrInvalid, b.Name, len(b.To))
+		return fmt.Errorf("%w: secret %s for %d nodes", stmt.ErrInvalid, b.Name, len(b.To))
 	}
 	for i, k := range b.To {
 		if k.IsZero() || i > 0 && b.To[i-1].Compare(k) >= 0 {
-			return fmt.Errorf("%w: recipients of secret %s out of order or repeated", ErrInvalid, b.Name)
+			return fmt.Errorf("%w: recipients of secret %s out of order or repeated", stmt.ErrInvalid, b.Name)
 		}
 	}
 	return nil
 }
 
-func (b *secretBody) instanceID(author stmt.Key) DocID {
-	return InstanceID(author, b.Device, b.Counter)
+func (b *secretBody) instanceID(author stmt.Key) appspec.DocID {
+	return appspec.InstanceID(author, b.Device, b.Counter)
 }
 
 // precheckSecret refuses a statement that does not supersede the stored one.
@@ -153,7 +136,7 @@ func (s *State) applySecret(st *stmt.Statement, read *Decoded) (bool, error) {
 
 // makeSecretRoom enforces the limits on names. It keeps the lowest names, so all replicas agree
 // regardless of arrival order. An evicted name never returns, because names are only ever added.
-func (s *State) makeSecretRoom(owner stmt.Key, id DocID, name string) error {
+func (s *State) makeSecretRoom(owner stmt.Key, id appspec.DocID, name string) error {
 	if held := s.secrets[id]; len(held) >= maxSecretNames {
 		last := lastSecret(held)
 		if name > last {
@@ -162,7 +145,7 @@ func (s *State) makeSecretRoom(owner stmt.Key, id DocID, name string) error {
 		s.dropSecret(id, last)
 		return nil
 	}
-	total, highest := 0, DocID{}
+	total, highest := 0, appspec.DocID{}
 	for d := range s.docsOf[owner] { // any order: a sum and the highest
 		if n := len(s.secrets[d]); n > 0 {
 			total += n
@@ -186,7 +169,7 @@ func lastSecret(held map[string]*secretReg) string {
 	return slices.Max(slices.Collect(maps.Keys(held)))
 }
 
-func (s *State) dropSecret(id DocID, name string) {
+func (s *State) dropSecret(id appspec.DocID, name string) {
 	s.ids.drop(s.secrets[id][name].id)
 	held := s.writableSecrets(id)
 	delete(held, name)
@@ -196,7 +179,7 @@ func (s *State) dropSecret(id DocID, name string) {
 	s.dirtyInst[id] = struct{}{}
 }
 
-func (s *State) dropSecrets(id DocID) {
+func (s *State) dropSecrets(id appspec.DocID) {
 	for _, r := range s.secrets[id] { // any order: all are dropped
 		s.ids.drop(r.id)
 	}
@@ -204,7 +187,7 @@ func (s *State) dropSecrets(id DocID) {
 }
 
 // storedSecrets returns an instance's secret registers, including tombstones, sorted by name.
-func (s *State) storedSecrets(id DocID) []*secretReg {
+func (s *State) storedSecrets(id appspec.DocID) []*secretReg {
 	out := make([]*secretReg, 0, len(s.secrets[id]))
 	for _, r := range s.secrets[id] { // any order: sorted below
 		out = append(out, r)
@@ -214,18 +197,18 @@ func (s *State) storedSecrets(id DocID) []*secretReg {
 }
 
 // secretStatements returns the raw form of storedSecrets.
-func (s *State) secretStatements(id DocID) [][]byte {
+func (s *State) secretStatements(id appspec.DocID) [][]byte {
 	return lists.Map(s.storedSecrets(id), func(r *secretReg) []byte { return r.raw })
 }
 
 // secretsOf returns an instance's secrets within MaxSecrets, and its former ones. Both are sorted by name.
-func (s *State) secretsOf(id DocID, spec *Spec) (current, former []Secret) {
+func (s *State) secretsOf(id appspec.DocID, spec *appspec.Spec) (current, former []Secret) {
 	for _, r := range s.storedSecrets(id) {
 		switch {
 		case r.gone:
 		case spec.IsConfidential() && IsFormerSecretName(r.secret.Name):
 			former = append(former, r.secret)
-		case len(current) < MaxSecrets:
+		case len(current) < appspec.MaxSecrets:
 			current = append(current, r.secret)
 		}
 	}
@@ -253,7 +236,7 @@ func (a *Author) Secrets(id string) []Secret { return a.state.View().Secrets(id)
 
 // HasRoomForSecrets reports whether these secrets of instance id fit in the owner's limit.
 func (a *Author) HasRoomForSecrets(id string, secrets []Secret) bool {
-	doc, err := ParseDocID(id)
+	doc, err := appspec.ParseDocID(id)
 	added := lists.Count(secrets, func(c Secret) bool { return a.state.secrets[doc][c.Name] == nil })
 	return err == nil && (added == 0 || a.state.countSecrets(a.owner)+added <= maxOwnerSecrets)
 }
@@ -284,7 +267,7 @@ func (a *Author) RemoveSecret(id, name string) (raws [][]byte, err error) {
 	if err := a.requireOwnerKey(); err != nil {
 		return nil, err
 	}
-	doc, err := ParseDocID(id)
+	doc, err := appspec.ParseDocID(id)
 	if err == nil && (a.state.secrets[doc][name] == nil || a.state.secrets[doc][name].gone) {
 		err = ErrNoSecret
 	}
@@ -302,7 +285,7 @@ func (a *Author) signSecret(id string, b secretBody) ([][]byte, error) {
 	if !ok || spec.Owner != a.owner {
 		return nil, ErrNotFound
 	}
-	doc, err := ParseDocID(id)
+	doc, err := appspec.ParseDocID(id)
 	if err != nil {
 		return nil, err
 	}
@@ -315,8 +298,8 @@ func (a *Author) signSecret(id string, b secretBody) ([][]byte, error) {
 	old := held[b.Name]
 	isFormer := spec.IsConfidential() && IsFormerSecretName(b.Name)
 	switch live, _ := a.state.secretsOf(doc, &spec); {
-	case !b.Gone && (old == nil || old.gone) && len(live) >= MaxSecrets && !isFormer:
-		return nil, fmt.Errorf("%w: %d secrets", ErrQuota, MaxSecrets)
+	case !b.Gone && (old == nil || old.gone) && len(live) >= appspec.MaxSecrets && !isFormer:
+		return nil, fmt.Errorf("%w: %d secrets", ErrQuota, appspec.MaxSecrets)
 	case old == nil && len(held) >= maxSecretNames:
 		return nil, fmt.Errorf("%w: the instance has used %d secret names, including removed ones", ErrQuota, maxSecretNames)
 	case old == nil && a.state.countSecrets(a.owner) >= maxOwnerSecrets:

@@ -5,6 +5,8 @@ import (
 	"slices"
 	"strconv"
 	"strings"
+
+	"github.com/formthefog/formation/crdt/appspec"
 )
 
 // No node can read the secrets of a confidential instance, so none can keep the values that a release replaces. The
@@ -33,7 +35,7 @@ func (a *Author) FormerSecrets(id string) []Secret { return a.state.View().Forme
 // ReleaseSecrets returns the secrets for the guests of a confidential instance that have booted with a spec, sorted
 // by name. If that spec is older than the release which the Fallback guards, they are those from before that release.
 // If one of their values is missing, it returns the current secrets, and isComplete is false.
-func (v *View) ReleaseSecrets(booted *Spec) (all []Secret, isComplete bool) {
+func (v *View) ReleaseSecrets(booted *appspec.Spec) (all []Secret, isComplete bool) {
 	spec, _ := v.Instance(booted.ID)
 	current, changed := v.Secrets(booted.ID), spec.Fallback.Secrets
 	if !spec.HasFallback() || booted.Generation >= spec.Fallback.From || len(changed) == 0 {
@@ -42,14 +44,14 @@ func (v *View) ReleaseSecrets(booted *Spec) (all []Secret, isComplete bool) {
 	values := slices.Concat(v.FormerSecrets(booted.ID), current)
 	all = slices.Clone(current)
 	for _, f := range changed {
-		if f.Name == BackupsSecret { // a delegate can write a fallback
+		if f.Name == appspec.BackupsSecret { // a delegate can write a fallback
 			continue
 		}
 		all = slices.DeleteFunc(all, func(s Secret) bool { return s.Name == f.Name })
 		if len(f.Sum) == 0 { // the release has added it
 			continue
 		}
-		at := slices.IndexFunc(values, func(s Secret) bool { return s.Name != BackupsSecret && bytes.Equal(s.Sum[:], f.Sum) })
+		at := slices.IndexFunc(values, func(s Secret) bool { return s.Name != appspec.BackupsSecret && bytes.Equal(s.Sum[:], f.Sum) })
 		if at < 0 {
 			return current, false
 		}

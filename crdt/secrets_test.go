@@ -13,6 +13,7 @@ import (
 
 	"pgregory.net/rapid"
 
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/stmt"
 )
 
@@ -49,7 +50,7 @@ func TestSecretsAgreeWithTheModel(t *testing.T) {
 	w := newWorld(t)
 	w.admit("olga", stmt.RoleOwner)
 	a := w.author("olga", nil)
-	id, created, err := a.Create(Spec{Name: "hello"})
+	id, created, err := a.Create(appspec.Spec{Name: "hello"})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -108,7 +109,7 @@ func withSecret(t *testing.T) (w *world, a *Author, id string, raws, set [][]byt
 	w = newWorld(t)
 	w.admit("olga", stmt.RoleOwner)
 	a = w.author("olga", nil)
-	id, raws, err := a.Create(Spec{Name: "hello"})
+	id, raws, err := a.Create(appspec.Spec{Name: "hello"})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -146,7 +147,7 @@ func TestOnlyTheOwnerSetsSecrets(t *testing.T) {
 		"a path":                    func(b *secretBody) { b.Name = "../x" },
 		"a hidden name":             func(b *secretBody) { b.Name = ".x" },
 		"an option":                 func(b *secretBody) { b.Name = "-x" },
-		"a long name":               func(b *secretBody) { b.Name = strings.Repeat("x", MaxSecretName+1) },
+		"a long name":               func(b *secretBody) { b.Name = strings.Repeat("x", appspec.MaxSecretName+1) },
 		"no box":                    func(b *secretBody) { b.Box = nil },
 		"a large box":               func(b *secretBody) { b.Box = make([]byte, maxSecretBox+1) },
 		"no sum":                    func(b *secretBody) { b.Sum = stmt.ID{} },
@@ -162,7 +163,7 @@ func TestOnlyTheOwnerSetsSecrets(t *testing.T) {
 	} {
 		b := *good
 		spoil(&b)
-		if changed, err := s.Apply(w.signSecret("olga", 9, 9, b), testNow); changed || !errors.Is(err, ErrInvalid) {
+		if changed, err := s.Apply(w.signSecret("olga", 9, 9, b), testNow); changed || !errors.Is(err, stmt.ErrInvalid) {
 			t.Errorf("%s: %v, %v; want ErrInvalid", what, changed, err)
 		}
 	}
@@ -204,7 +205,7 @@ func TestSecretNamesAreBounded(t *testing.T) {
 	w := newWorld(t)
 	w.admit("olga", stmt.RoleOwner)
 	a := w.author("olga", nil)
-	id, created, err := a.Create(Spec{Name: "hello"})
+	id, created, err := a.Create(appspec.Spec{Name: "hello"})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -219,7 +220,7 @@ func TestSecretNamesAreBounded(t *testing.T) {
 		applyAll(s, shuffled(t, w.raws))
 		applyAll(s, w.raws) // resend what did not fit in pending
 		got := s.View().Secrets(id)
-		if len(got) != MaxSecrets || got[0].Name != "n000" || got[MaxSecrets-1].Name != fmt.Sprintf("n%03d", MaxSecrets-1) {
+		if len(got) != appspec.MaxSecrets || got[0].Name != "n000" || got[appspec.MaxSecrets-1].Name != fmt.Sprintf("n%03d", appspec.MaxSecrets-1) {
 			t.Fatalf("the view has %d secrets, want the lowest MaxSecrets", len(got))
 		}
 		held := s.storedSecrets(mustDoc(t, id))
@@ -239,13 +240,13 @@ func TestSecretsOfOneOwnerAreBounded(t *testing.T) {
 	w.admit("olga", stmt.RoleOwner)
 	a := w.author("olga", nil)
 	type key struct {
-		id   DocID
+		id   appspec.DocID
 		name string
 	}
 	var all []key
 	var secrets []*stmt.Statement
 	for range maxStoredSecrets/maxSecretNames + 2 {
-		id, raws, err := a.Create(Spec{Name: "hello"})
+		id, raws, err := a.Create(appspec.Spec{Name: "hello"})
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -298,7 +299,7 @@ func TestSecretsOfOneOwnerAreBounded(t *testing.T) {
 func TestAuthorsSecrets(t *testing.T) {
 	w := newWorld(t)
 	a := w.author("olga", nil)
-	id, raws, err := a.Create(Spec{Name: "hello"})
+	id, raws, err := a.Create(appspec.Spec{Name: "hello"})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -319,19 +320,19 @@ func TestAuthorsSecrets(t *testing.T) {
 	if got := b.Secrets(id); len(got) != 1 || got[0].Sum != [32]byte{2} {
 		t.Errorf("after a removal and a new value the secrets are %+v, want only the new value", got)
 	}
-	for i := range MaxSecrets - 1 {
+	for i := range appspec.MaxSecrets - 1 {
 		must(b.SetSecret(id, someSecret(fmt.Sprintf("B%02d", i), 1)))
 	}
 	if _, err := b.SetSecret(id, someSecret("C", 1)); !errors.Is(err, ErrQuota) {
 		t.Errorf("a secret over the limit: got %v, want ErrQuota", err)
 	}
 	must(b.SetSecret(id, someSecret("B00", 3))) // replacing a value adds no secret
-	if got := w.author("olga", raws).Secrets(id); len(got) != MaxSecrets {
+	if got := w.author("olga", raws).Secrets(id); len(got) != appspec.MaxSecrets {
 		t.Errorf("another device sees %d secrets, want MaxSecrets", len(got))
 	}
 	huge := someSecret("B00", 1)
 	huge.Box = make([]byte, maxSecretBox+1)
-	if _, err := b.SetSecret(id, huge); !errors.Is(err, ErrInvalid) {
+	if _, err := b.SetSecret(id, huge); !errors.Is(err, stmt.ErrInvalid) {
 		t.Errorf("a large box: %v", err)
 	}
 }
@@ -343,7 +344,7 @@ func TestClaimStatementsProveTheClaims(t *testing.T) {
 	w.admit("n1", stmt.RoleNode)
 	w.admit("n2", stmt.RoleNode)
 	a := w.author("olga", nil)
-	id, created, err := a.Create(Spec{Name: "hello"})
+	id, created, err := a.Create(appspec.Spec{Name: "hello"})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -388,7 +389,7 @@ func TestMeshStatementsProveAnOwnersMesh(t *testing.T) {
 			ids := map[string]string{}
 			for _, owner := range []string{"olga", "otto"} {
 				a := w.author(owner, nil)
-				id, created, err := a.Create(Spec{Name: "hello"})
+				id, created, err := a.Create(appspec.Spec{Name: "hello"})
 				if err != nil {
 					t.Fatal(err)
 				}
@@ -426,7 +427,7 @@ func TestASecretKeepsItsTimeUntilItsValueChanges(t *testing.T) {
 	w := newWorld(t)
 	w.admit("olga", stmt.RoleOwner)
 	a := w.author("olga", nil)
-	id, _, err := a.Create(Spec{Name: "hello"})
+	id, _, err := a.Create(appspec.Spec{Name: "hello"})
 	if err != nil {
 		t.Fatal(err)
 	}

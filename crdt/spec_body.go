@@ -2,22 +2,20 @@ package crdt
 
 import (
 	"fmt"
-	"slices"
-	"strings"
 
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/stmt"
-	"github.com/formthefog/formation/internal/fence"
 )
 
 // specBody is the body of a spec statement; the field comments give the CBOR keys. In the envelope,
 // Epoch is the document's epoch (from 1) and Seq is the actor's change number (from 1, without
 // gaps). Deps are the changes that the author has seen, or in a root the heads that it replaces.
 type specBody struct {
-	Device  stmt.Key // dev
-	Counter uint64   // ctr
-	Actor   ActorID  // act
-	Root    stmt.ID  // root: the ID of the epoch's root; absent in a root
-	Ops     []Op     // ops: a map, in canonical key order, no key twice
+	Device  stmt.Key     // dev
+	Counter uint64       // ctr
+	Actor   ActorID      // act
+	Root    stmt.ID      // root: the ID of the epoch's root; absent in a root
+	Ops     []appspec.Op // ops: a map, in canonical key order, no key twice
 	// Delegates are the other keys that may change the document in this epoch, sorted. Only a root
 	// has them, so the owner signs them.
 	Delegates []stmt.Key // delegates
@@ -27,8 +25,8 @@ type specBody struct {
 
 func (b *specBody) isRoot() bool { return b.Root == stmt.ID{} }
 
-func (b *specBody) instanceID(author stmt.Key) DocID {
-	return InstanceID(ownerOf(author, b.Owner), b.Device, b.Counter)
+func (b *specBody) instanceID(author stmt.Key) appspec.DocID {
+	return appspec.InstanceID(ownerOf(author, b.Owner), b.Device, b.Counter)
 }
 
 // ownerOf returns own, or author if own is zero.
@@ -55,45 +53,32 @@ func OwnerOf(st *stmt.Statement) stmt.Key {
 func (b *specBody) validate(st *stmt.Statement) error {
 	switch {
 	case st.Epoch < 1 || st.Seq < 1:
-		return fmt.Errorf("%w: epoch %d, seq %d", ErrInvalid, st.Epoch, st.Seq)
+		return fmt.Errorf("%w: epoch %d, seq %d", stmt.ErrInvalid, st.Epoch, st.Seq)
 	case b.isRoot() && st.Seq != 1:
-		return fmt.Errorf("%w: root with seq %d", ErrInvalid, st.Seq)
+		return fmt.Errorf("%w: root with seq %d", stmt.ErrInvalid, st.Seq)
 	case b.isRoot() && !b.Owner.IsZero():
-		return fmt.Errorf("%w: root by a delegate", ErrInvalid)
+		return fmt.Errorf("%w: root by a delegate", stmt.ErrInvalid)
 	case b.Owner == st.Author:
-		return fmt.Errorf("%w: the owner is its own delegate", ErrInvalid)
+		return fmt.Errorf("%w: the owner is its own delegate", stmt.ErrInvalid)
 	case !b.isRoot() && len(st.Deps) == 0:
-		return fmt.Errorf("%w: change without dependencies", ErrInvalid)
+		return fmt.Errorf("%w: change without dependencies", stmt.ErrInvalid)
 	case !b.isRoot() && len(b.Delegates) > 0:
-		return fmt.Errorf("%w: delegates in a change", ErrInvalid)
+		return fmt.Errorf("%w: delegates in a change", stmt.ErrInvalid)
 	case len(b.Ops) == 0 || len(b.Ops) > MaxOps:
-		return fmt.Errorf("%w: %d ops", ErrInvalid, len(b.Ops))
-	case !b.Owner.IsZero() && (changesContract(b.Ops) || findOp(b.Ops, keyMarks) >= 0):
-		return fmt.Errorf("%w: a delegate's change of the hosts or the partition contract, or order of a takeover", ErrInvalid)
+		return fmt.Errorf("%w: %d ops", stmt.ErrInvalid, len(b.Ops))
+	case !b.Owner.IsZero() && (appspec.NeedsOwner(b.Ops) || appspec.FindOp(b.Ops, appspec.KeyMarks) >= 0):
+		return fmt.Errorf("%w: a delegate's change of the hosts or the partition contract, or order of a takeover", stmt.ErrInvalid)
 	}
 	return checkDelegates(st.Author, b.Delegates)
 }
 
-// changesContract reports whether ops change the partition contract or the voters, or overrule the
-// voters by a takeover. Only the owner may do so: two authors could each let a different replica run.
-// Only the owner chooses the hosts, the fence and the grant, too, and shows the chain to the world. A delegate that
-// could set domains could take a name from another instance.
-func changesContract(ops []Op) bool {
-	return slices.ContainsFunc(ops, func(op Op) bool {
-		return op.Key == keyPartition || op.Key == keyVoters || op.Key == keyTerm || strings.HasPrefix(op.Key, prefixTakeover) ||
-			op.Key == keyOperators || op.Key == keyLeaving || op.Key == keyAnyHost || op.Key == prefixLabel+HostsLabel || op.Key == keyPublicChain ||
-			op.Key == keyPrivate || op.Key == keyNetworks ||
-			op.Key == keyGrant || op.Key == keyDomains || op.Key == keyFence || op.Key == prefixLabel+fence.Label || op.Key == keyOlderLabel || op.Key == keyTurns
-	})
-}
-
 func checkDelegates(owner stmt.Key, keys []stmt.Key) error {
 	if len(keys) > MaxDelegates {
-		return fmt.Errorf("%w: %d delegates, at most %d", ErrInvalid, len(keys), MaxDelegates)
+		return fmt.Errorf("%w: %d delegates, at most %d", stmt.ErrInvalid, len(keys), MaxDelegates)
 	}
 	for i, k := range keys {
 		if k.IsZero() || k == owner || i > 0 && keys[i-1].Compare(k) >= 0 {
-			return fmt.Errorf("%w: delegates out of order, repeated, or the owner", ErrInvalid)
+			return fmt.Errorf("%w: delegates out of order, repeated, or the owner", stmt.ErrInvalid)
 		}
 	}
 	return nil
@@ -106,7 +91,7 @@ func (s *State) precheckSpec(st *stmt.Statement, read *Decoded) error {
 	if read != nil && read.spec != nil {
 		b = read.spec
 	} else if err := b.readHead(st.Body); err != nil {
-		return fmt.Errorf("%w: %w", ErrInvalid, err)
+		return fmt.Errorf("%w: %w", stmt.ErrInvalid, err)
 	}
 	d := s.docs.get(b.instanceID(st.Author))
 	switch {
@@ -146,7 +131,7 @@ func decodeSpec(st *stmt.Statement) (*specBody, Change, error) {
 		case "act":
 			return b.Actor.UnmarshalCBOR(value)
 		case "delegates":
-			b.Delegates, err = readKeys(value)
+			b.Delegates, err = appspec.ReadKeys(value)
 		case "ops":
 			b.Ops, err = readOps(value)
 		default:
@@ -155,7 +140,7 @@ func decodeSpec(st *stmt.Statement) (*specBody, Change, error) {
 		return err
 	})
 	if err != nil {
-		return nil, Change{}, fmt.Errorf("%w: %w", ErrInvalid, err)
+		return nil, Change{}, fmt.Errorf("%w: %w", stmt.ErrInvalid, err)
 	}
 	if err := b.validate(st); err != nil {
 		return nil, Change{}, err
@@ -172,13 +157,13 @@ func (b *specBody) toChange(st *stmt.Statement) Change {
 }
 
 // readOps decodes a canonical map, so the ops are in canonical order.
-func readOps(b []byte) (ops []Op, err error) {
-	ops = make([]Op, 0, 16) // enough for most statements
+func readOps(b []byte) (ops []appspec.Op, err error) {
+	ops = make([]appspec.Op, 0, 16) // enough for most statements
 	err = stmt.Fields(b, func(key, value []byte) error {
-		if len(key) == 0 || len(key) > maxKey || len(value) > MaxValue {
+		if len(key) == 0 || len(key) > appspec.MaxKey || len(value) > appspec.MaxValue {
 			return fmt.Errorf("op %.32q with %d bytes", key, len(value))
 		}
-		ops = append(ops, Op{Key: opKey(key), Value: value})
+		ops = append(ops, appspec.Op{Key: appspec.InternKey(key), Value: value})
 		return nil
 	})
 	return ops, err

@@ -7,6 +7,7 @@ import (
 
 	"pgregory.net/rapid"
 
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/stmt"
 )
 
@@ -39,10 +40,10 @@ func TestSpecBodyCodecMatchesLibrary(t *testing.T) {
 			b.Delegates = sortedKeys([]stmt.Key{pub("d"), key("delegate")})
 		}
 		values := rapid.SampledFrom([][]byte{{0xf6}, {0x18, 0x64}, stmt.AppendText(nil, "text"), {0x82, 0x61, 'a', 0xa0}})
-		for k, v := range rapid.MapOfN(rapid.StringN(1, 30, maxKey), values, 1, MaxOps).Draw(t, "ops") {
-			b.Ops = append(b.Ops, Op{k, v})
+		for k, v := range rapid.MapOfN(rapid.StringN(1, 30, appspec.MaxKey), values, 1, MaxOps).Draw(t, "ops") {
+			b.Ops = append(b.Ops, appspec.Op{k, v})
 		}
-		sortOps(b.Ops)
+		appspec.SortOps(b.Ops)
 		m := bodyModel{b.Device, b.Counter, b.Actor, b.Root, map[string]stmt.Raw{}, b.Delegates, b.Owner}
 		for _, op := range b.Ops {
 			m.Ops[op.Key] = op.Value
@@ -70,18 +71,18 @@ func TestSpecBodyCodecMatchesLibrary(t *testing.T) {
 	})
 }
 
-func specFrom(vals []Op) *Spec {
-	s := &Spec{}
-	s.setValues(vals)
+func specFrom(vals []appspec.Op) *appspec.Spec {
+	s := &appspec.Spec{}
+	s.SetValues(vals)
 	return s
 }
 
 // The ops between two specs turn one into the other, and are empty for equal specs.
 func TestOpsBetweenSpecs(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
-		draw := func(what string) *Spec {
-			var vals []Op
-			for _, k := range []string{keyName, keyReplicas, keyPhase, keyMemory, keyDiskName, keyExpose, keyVoters, "env/A", "label/b", "x", keyCritical} {
+		draw := func(what string) *appspec.Spec {
+			var vals []appspec.Op
+			for _, k := range []string{"name", "replicas", "phase", "mem", "diskname", "expose", "voters", "env/A", "label/b", "x", "critical"} {
 				v := rapid.SampledFrom([]any{nil, 2, "stopped", "a", []string{"22/tcp"}, []stmt.Key{pub("a")}}).Draw(t, what+" "+k)
 				if v == nil {
 					continue
@@ -90,20 +91,20 @@ func TestOpsBetweenSpecs(t *testing.T) {
 				if err != nil {
 					t.Fatal(err)
 				}
-				vals = append(vals, Op{k, b})
+				vals = append(vals, appspec.Op{k, b})
 			}
-			sortOps(vals)
+			appspec.SortOps(vals)
 			return specFrom(vals)
 		}
-		full := func(s *Spec) []Op {
-			ops, err := s.opsFrom(&Spec{})
+		full := func(s *appspec.Spec) []appspec.Op {
+			ops, err := s.OpsFrom(&appspec.Spec{})
 			if err != nil {
 				t.Fatal(err)
 			}
 			return ops
 		}
 		old, now := draw("old"), draw("new")
-		ops, err := now.opsFrom(old)
+		ops, err := now.OpsFrom(old)
 		if err != nil {
 			t.Fatal(err)
 		}

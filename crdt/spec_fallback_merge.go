@@ -1,10 +1,10 @@
 package crdt
 
 import (
-	"bytes"
 	"cmp"
 	"slices"
 
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/stmt"
 )
 
@@ -18,9 +18,9 @@ const maxBranches = 4
 type branch struct {
 	head   *change
 	setter *change // the last change that set or removed the fallback; may be nil
-	spec   Spec
+	spec   appspec.Spec
 	// rotated are the secrets that have left a fallback since the branches parted, because the owner set them.
-	rotated []FormerSecret
+	rotated []appspec.FormerSecret
 }
 
 // follows reports whether o is c or one of its ancestors.
@@ -28,7 +28,7 @@ func (c *change) follows(o *change) bool { return c.seqOf(o.actor) >= o.seq }
 
 // mergeFallback gives merged, the spec of d, the fallback that a concurrent change has removed or outdated.
 // A confidential instance gets none, because only a signed fallback may receive its key.
-func (d *document) mergeFallback(merged *Spec) error {
+func (d *document) mergeFallback(merged *appspec.Spec) error {
 	if len(d.order) == 1 || d.linear != nil || merged.IsConfidential() || len(merged.HeldFor) > 0 || merged.HasFallback() && len(merged.Fallback.Secrets) == 0 {
 		return nil
 	}
@@ -40,18 +40,14 @@ func (d *document) mergeFallback(merged *Spec) error {
 		deriveFallback(merged, all)
 	}
 	for _, b := range all {
-		merged.Fallback.Secrets = slices.DeleteFunc(slices.Clone(merged.Fallback.Secrets), func(s FormerSecret) bool {
-			return slices.ContainsFunc(b.rotated, s.equals)
+		merged.Fallback.Secrets = slices.DeleteFunc(slices.Clone(merged.Fallback.Secrets), func(s appspec.FormerSecret) bool {
+			return slices.ContainsFunc(b.rotated, s.Equal)
 		})
 	}
 	return nil
 }
 
-func (s FormerSecret) equals(o FormerSecret) bool {
-	return s.Name == o.Name && bytes.Equal(s.Sum, o.Sum)
-}
-
-func deriveFallback(merged *Spec, all []*branch) {
+func deriveFallback(merged *appspec.Spec, all []*branch) {
 	guarded := slices.DeleteFunc(slices.Clone(all), func(b *branch) bool {
 		return !b.spec.HasFallback() || slices.ContainsFunc(all, func(o *branch) bool {
 			return o.head.follows(b.setter) && (o.setter != b.setter || !o.spec.HasFallback()) // its author has ended this fallback
@@ -75,7 +71,7 @@ func deriveFallback(merged *Spec, all []*branch) {
 	secrets := signed.Secrets
 	for _, b := range guarded {
 		for _, s := range b.spec.Fallback.Secrets {
-			if b.spec.Fallback.From == signed.From && !slices.ContainsFunc(secrets, func(o FormerSecret) bool { return o.Name == s.Name }) {
+			if b.spec.Fallback.From == signed.From && !slices.ContainsFunc(secrets, func(o appspec.FormerSecret) bool { return o.Name == s.Name }) {
 				secrets = append(secrets, s)
 			}
 		}
@@ -104,7 +100,7 @@ func (d *document) replayBranches() (all []*branch, err error) {
 	}
 	for _, b := range all {
 		engine := NewModel()
-		apply, last := engine.Root, Spec{}
+		apply, last := engine.Root, appspec.Spec{}
 		for n, c := range d.order {
 			if !b.head.follows(c) {
 				continue
@@ -113,15 +109,15 @@ func (d *document) replayBranches() (all []*branch, err error) {
 				return nil, err
 			}
 			apply = engine.Apply
-			at := slices.IndexFunc(changes[n].Ops, func(op Op) bool { return op.Key == keyFallback })
+			at := slices.IndexFunc(changes[n].Ops, func(op appspec.Op) bool { return op.Key == appspec.KeyFallback })
 			if at < 0 {
 				continue
 			}
-			var now Spec
-			now.setValues(changes[n].Ops[at : at+1])
+			var now appspec.Spec
+			now.SetValues(changes[n].Ops[at : at+1])
 			if now.Fallback.From == last.Fallback.From && slices.ContainsFunc(all, func(o *branch) bool { return !o.head.follows(c) }) {
-				b.rotated = append(b.rotated, slices.DeleteFunc(last.Fallback.Secrets, func(s FormerSecret) bool {
-					return slices.ContainsFunc(now.Fallback.Secrets, s.equals)
+				b.rotated = append(b.rotated, slices.DeleteFunc(last.Fallback.Secrets, func(s appspec.FormerSecret) bool {
+					return slices.ContainsFunc(now.Fallback.Secrets, s.Equal)
 				})...)
 			}
 			b.setter, last = c, now
@@ -131,7 +127,7 @@ func (d *document) replayBranches() (all []*branch, err error) {
 			return nil, err
 		}
 		for k, v := range values { // any order: keys are independent
-			b.spec.setValue(k, v)
+			b.spec.SetValue(k, v)
 		}
 	}
 	return all, nil

@@ -9,6 +9,7 @@ import (
 
 	"pgregory.net/rapid"
 
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/internal/codes"
 )
@@ -18,19 +19,19 @@ const fallbackPack = "bafyreiga2o5b2veasi7upx4pb7ilozfu3vchetin6gqavqbi3ea64jpau
 func TestSignedFallbackGivesThePreviousReleaseBack(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		words := rapid.SampledFrom([]string{"a", "b", "c"})
-		release := rapid.Custom(func(t *rapid.T) Spec {
-			return Spec{Name: "web", Pack: fallbackPack, Disk: words.Draw(t, "disk"), Restart: rapid.Uint64Max(2).Draw(t, "restart"), VCPU: rapid.IntRange(0, 2).Draw(t, "cpus"),
+		release := rapid.Custom(func(t *rapid.T) appspec.Spec {
+			return appspec.Spec{Name: "web", Pack: fallbackPack, Disk: words.Draw(t, "disk"), Restart: rapid.Uint64Max(2).Draw(t, "restart"), VCPU: rapid.IntRange(0, 2).Draw(t, "cpus"),
 				Env: rapid.MapOf(words, rapid.SampledFrom([]string{"", "x"})).Draw(t, "env"), SSHKeys: rapid.SliceOf(words).Draw(t, "keys"), Expose: rapid.SliceOf(words).Draw(t, "ports")}
 		})
 		before, after := release.Draw(t, "before"), release.Draw(t, "after")
-		err := after.SetFallback(&before, []FormerSecret{{Name: "NEW"}, {Name: "OLD", Env: true, Sum: make([]byte, 32)}}, time.Minute)
+		err := after.SetFallback(&before, []appspec.FormerSecret{{Name: "NEW"}, {Name: "OLD", Env: true, Sum: make([]byte, 32)}}, time.Minute)
 		after.Fallback.AllowsConflicts = rapid.Bool().Draw(t, "conflicts")
-		ops, opsErr := after.opsFrom(&Spec{})
+		ops, opsErr := after.OpsFrom(&appspec.Spec{})
 		if err != nil || opsErr != nil {
 			t.Fatal(err, opsErr)
 		}
-		var read Spec
-		read.setValues(ops)
+		var read appspec.Spec
+		read.SetValues(ops)
 		previous, ok := read.Previous()
 		if !ok || previous.ReleaseID() != before.ReleaseID() || fmt.Sprint(read.Fallback) != fmt.Sprint(after.Fallback) {
 			t.Fatalf("got %+v, want %+v", previous, before)
@@ -46,22 +47,22 @@ func TestSignedFallbackGivesThePreviousReleaseBack(t *testing.T) {
 
 func TestFallbackHasTheKeyConflictsOnlyIfItAllowsThem(t *testing.T) {
 	for _, allows := range []bool{false, true} {
-		if raw, err := stmt.Marshal(Fallback{AllowsConflicts: allows}); err != nil || strings.Contains(string(raw), "\x69conflicts\xf5") != allows {
+		if raw, err := stmt.Marshal(appspec.Fallback{AllowsConflicts: allows}); err != nil || strings.Contains(string(raw), "\x69conflicts\xf5") != allows {
 			t.Errorf("with AllowsConflicts %v, the fallback is %q: %v", allows, raw, err)
 		}
 	}
 }
 
 func TestFallbackOverTheLimitsIsRefused(t *testing.T) {
-	var s Spec
-	large := Spec{Pack: fallbackPack, Env: map[string]string{"A": strings.Repeat("x", MaxValue)}}
-	if err := s.SetFallback(&large, nil, time.Minute); !errors.Is(err, ErrInvalid) || s.HasFallback() {
+	var s appspec.Spec
+	large := appspec.Spec{Pack: fallbackPack, Env: map[string]string{"A": strings.Repeat("x", appspec.MaxValue)}}
+	if err := s.SetFallback(&large, nil, time.Minute); !errors.Is(err, stmt.ErrInvalid) || s.HasFallback() {
 		t.Errorf("a fallback that is too large: %v", err)
 	}
-	for _, f := range []Fallback{{VCPU: MaxVCPU + 1}, {Disk: "../x"}, {Secrets: []FormerSecret{{Name: "A", Sum: []byte{1}}}}} {
+	for _, f := range []appspec.Fallback{{VCPU: appspec.MaxVCPU + 1}, {Disk: "../x"}, {Secrets: []appspec.FormerSecret{{Name: "A", Sum: []byte{1}}}}} {
 		f.From, f.For, f.Seconds, f.Pack = 1, s.ReleaseID(), 1, fallbackPack
 		raw, err := stmt.Marshal(f)
-		s.setValue(keyFallback, raw)
+		s.SetValue("fallback", raw)
 		if err != nil || s.HasFallback() {
 			t.Errorf("%+v was read: %v", f, err)
 		}

@@ -5,24 +5,25 @@ import (
 	"slices"
 	"testing"
 
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/internal/fence"
 )
 
 func TestOnlyTheOwnerChangesAFence(t *testing.T) {
 	w, olga, _ := confidentialWorld(t)
-	spec := Spec{Name: "box", Delegates: []stmt.Key{pub("ci")}}
+	spec := appspec.Spec{Name: "box", Delegates: []stmt.Key{pub("ci")}}
 	spec.SetFence(fence.Closed)
 	id := w.createSpec(olga, spec)
-	for what, change := range map[string]func(*Spec){
-		"its list":  func(s *Spec) { s.Fence.Egress = "a.test" },
-		"its label": func(s *Spec) { delete(s.Labels, fence.Label) },
+	for what, change := range map[string]func(*appspec.Spec){
+		"its list":  func(s *appspec.Spec) { s.Fence.Egress = "a.test" },
+		"its label": func(s *appspec.Spec) { delete(s.Labels, fence.Label) },
 	} {
 		if _, err := w.delegate("ci", "olga", w.raws).Set(id, change); !errors.Is(err, ErrNotOwner) {
 			t.Errorf("a delegate changes %s: %v", what, err)
 		}
 	}
-	if _, err := olga.Set(id, func(s *Spec) { s.SetFence(fence.Fence{}) }); err != nil {
+	if _, err := olga.Set(id, func(s *appspec.Spec) { s.SetFence(fence.Fence{}) }); err != nil {
 		t.Fatal(err)
 	}
 	if s, _ := olga.state.View().Instance(id); !s.EnforcedFence().IsZero() || len(s.Labels)+len(s.Unknown) > 0 {
@@ -35,16 +36,16 @@ func TestFencesFailClosedBetweenVersions(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	var spec Spec
-	spec.setValues([]Op{{Key: keyFence, Value: newer}})
-	if !slices.Equal(spec.Critical, []string{keyFence}) {
+	var spec appspec.Spec
+	spec.SetValues([]appspec.Op{{Key: "fence", Value: newer}})
+	if !slices.Equal(spec.Critical, []string{"fence"}) {
 		t.Errorf("with a newer fence: %+v", spec)
 	}
 	for label, value := range map[string]string{fence.Label: fence.Kept, fence.OlderLabel: fence.OlderValue} {
 		w, olga, _ := confidentialWorld(t)
-		id := w.createSpec(olga, Spec{Name: "copy", Labels: map[string]string{label: value}})
+		id := w.createSpec(olga, appspec.Spec{Name: "copy", Labels: map[string]string{label: value}})
 		for _, want := range []fence.Fence{fence.Closed, {}} { // its owner sees the fence, and can remove it
-			w.keep(olga.Set(id, func(s *Spec) {
+			w.keep(olga.Set(id, func(s *appspec.Spec) {
 				if s.Fence != want {
 					t.Errorf("with only the label %s: %+v, want %+v", label, s.Fence, want)
 				}
@@ -56,12 +57,12 @@ func TestFencesFailClosedBetweenVersions(t *testing.T) {
 
 func TestAWrongClockOnlyStopsAnInstanceUntilItIsCorrected(t *testing.T) {
 	w, olga, _ := confidentialWorld(t)
-	id := w.createSpec(olga, Spec{Name: "box", Fence: fence.Fence{Expires: 100}})
+	id := w.createSpec(olga, appspec.Spec{Name: "box", Fence: fence.Fence{Expires: 100}})
 	node := Local{w.merged()}
-	node.expiring = map[DocID]fence.Fence{}
+	node.expiring = map[appspec.DocID]fence.Fence{}
 	for _, now := range []int64{99, 100, 50, 1 << 40} {
 		node.SetTime(now)
-		if s, _ := node.View().Instance(id); s.Expired != (now >= 100) || s.Expired != (s.Phase == PhaseStopped) || s.Expired != (s.EnforcedFence() == fence.Closed) {
+		if s, _ := node.View().Instance(id); s.Expired != (now >= 100) || s.Expired != (s.Phase == appspec.PhaseStopped) || s.Expired != (s.EnforcedFence() == fence.Closed) {
 			t.Errorf("at %d: %+v", now, s)
 		}
 	}
@@ -70,23 +71,23 @@ func TestAWrongClockOnlyStopsAnInstanceUntilItIsCorrected(t *testing.T) {
 // signedValues returns what an older version reads in a spec.
 func signedValues(t *testing.T, a *Author, id string) (contract, label string) {
 	t.Helper()
-	doc, _ := ParseDocID(id)
+	doc, _ := appspec.ParseDocID(id)
 	vals, err := a.state.mergedValues(a.state.liveDoc(doc))
 	if err != nil {
 		t.Fatal(err)
 	}
-	var s Spec
+	var s appspec.Spec
 	for _, op := range vals {
-		s.setValue(op.Key, op.Value)
+		s.SetValue(op.Key, op.Value)
 	}
 	return s.Partition, s.Labels[fence.OlderLabel]
 }
 
 func TestOnlyOlderVersionsSeeTheMarksOfAFence(t *testing.T) {
-	for _, contract := range []string{"", PartitionKeep} {
+	for _, contract := range []string{"", appspec.PartitionKeep} {
 		w, olga, _ := confidentialWorld(t)
-		id := w.createSpec(olga, Spec{Name: "box", Partition: contract})
-		ci, marked := []stmt.Key{pub("ci")}, contract+fencedContract
+		id := w.createSpec(olga, appspec.Spec{Name: "box", Partition: contract})
+		ci, marked := []stmt.Key{pub("ci")}, contract+"+fenced-in"
 		for _, step := range []struct {
 			fence           fence.Fence
 			delegates       []stmt.Key
@@ -99,9 +100,9 @@ func TestOnlyOlderVersionsSeeTheMarksOfAFence(t *testing.T) {
 			{fence.Fence{Egress: "a.test"}, ci, marked, fence.OlderValue},
 			{fence.Fence{Egress: "a.test"}, nil, contract, fence.OlderValue},
 		} {
-			w.keep(olga.Set(id, func(s *Spec) { s.SetFence(step.fence); s.Delegates = step.delegates }))
+			w.keep(olga.Set(id, func(s *appspec.Spec) { s.SetFence(step.fence); s.Delegates = step.delegates }))
 			if step.delegates != nil {
-				w.keep(w.delegate("ci", "olga", w.raws).Set(id, func(s *Spec) { s.Restart++ }))
+				w.keep(w.delegate("ci", "olga", w.raws).Set(id, func(s *appspec.Spec) { s.Restart++ }))
 				olga = w.author("olga", w.raws)
 			}
 			if contract, label := signedValues(t, olga, id); contract != step.contract || label != step.label {

@@ -6,6 +6,7 @@ import (
 	"slices"
 	"testing"
 
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/instancekey"
 	"github.com/formthefog/formation/crdt/stmt"
 )
@@ -16,11 +17,11 @@ func confidentialWorld(t *testing.T) (w *world, olga *Author, id string) {
 	for name, role := range map[string]stmt.Role{"olga": stmt.RoleOwner, "auditor": stmt.RoleOwner, "n1": stmt.RoleNode, "n2": stmt.RoleNode} {
 		w.admit(name, role)
 	}
-	w.vouch("auditor", Vouch{Node: pub("n1"), Seq: 1})
+	w.vouch("auditor", appspec.Vouch{Node: pub("n1"), Seq: 1})
 	olga = w.author("olga", nil)
-	id = w.createSpec(olga, Spec{
+	id = w.createSpec(olga, appspec.Spec{
 		Name: "db", Replicas: 2, Operators: []stmt.Key{pub("auditor")}, Delegates: []stmt.Key{pub("ci")},
-		Grant: &Grant{Key: pub("the key of a copied spec"), Time: 1},
+		Grant: &appspec.Grant{Key: pub("the key of a copied spec"), Time: 1},
 	})
 	return w, olga, id
 }
@@ -35,21 +36,21 @@ func TestAGrantNamesTheKeyOfItsOwnInstance(t *testing.T) {
 
 func TestOnlyTheOwnerChangesAGrantAndNobodyRemovesIt(t *testing.T) {
 	w, olga, id := confidentialWorld(t)
-	plain := w.createSpec(olga, Spec{Name: "web"})
-	rewind := func(s *Spec) { s.Grant = s.Grant.WithSlot(SlotGrant{Slot: 1, Rewinds: 1}) }
+	plain := w.createSpec(olga, appspec.Spec{Name: "web"})
+	rewind := func(s *appspec.Spec) { s.Grant = s.Grant.WithSlot(appspec.SlotGrant{Slot: 1, Rewinds: 1}) }
 	if _, err := w.delegate("ci", "olga", w.raws).Set(id, rewind); err == nil {
 		t.Error("a delegate has changed the grant")
 	}
 	for name, x := range map[string]struct {
 		id     string
-		change func(*Spec)
+		change func(*appspec.Spec)
 	}{
-		"removed":     {id, func(s *Spec) { s.Grant = nil }},
-		"another key": {id, func(s *Spec) { s.Grant = &Grant{Key: pub("n1")} }},
-		"simulation":  {id, func(s *Spec) { s.Grant = new(*s.Grant); s.Grant.Simulated = !s.Grant.Simulated }},
-		"added later": {plain, func(s *Spec) { s.Grant = &Grant{Key: pub("n1")} }},
+		"removed":     {id, func(s *appspec.Spec) { s.Grant = nil }},
+		"another key": {id, func(s *appspec.Spec) { s.Grant = &appspec.Grant{Key: pub("n1")} }},
+		"simulation":  {id, func(s *appspec.Spec) { s.Grant = new(*s.Grant); s.Grant.Simulated = !s.Grant.Simulated }},
+		"added later": {plain, func(s *appspec.Spec) { s.Grant = &appspec.Grant{Key: pub("n1")} }},
 	} {
-		if _, err := olga.Set(x.id, x.change); !errors.Is(err, ErrInvalid) {
+		if _, err := olga.Set(x.id, x.change); !errors.Is(err, stmt.ErrInvalid) {
 			t.Errorf("%s: %v", name, err)
 		}
 	}
@@ -66,9 +67,9 @@ func TestAGrantOfANewerVersionKeepsNodesAway(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	var spec Spec
-	spec.setValues([]Op{{Key: keyCritical, Value: criticalGrant}, {Key: keyGrant, Value: newer}})
-	if spec.Grant != nil || !spec.IsConfidential() || !slices.Equal(spec.Critical, []string{keyGrant}) {
+	var spec appspec.Spec
+	spec.SetValues([]appspec.Op{{Key: "critical", Value: stmt.AppendText(stmt.AppendArray(nil, 1), "confidential")}, {Key: "confidential", Value: newer}})
+	if spec.Grant != nil || !spec.IsConfidential() || !slices.Equal(spec.Critical, []string{"confidential"}) {
 		t.Errorf("got %+v", spec)
 	}
 }
@@ -82,7 +83,7 @@ func TestNoSecretOfAConfidentialInstanceIsEncryptedToANode(t *testing.T) {
 		ok   bool
 	}{
 		{"A", []stmt.Key{key}, true}, {"B", []stmt.Key{pub("n1")}, false}, {"C", []stmt.Key{key, pub("n1")}, false}, {"D", nil, false},
-		{BackupsSecret, []stmt.Key{pub("n1")}, true},
+		{appspec.BackupsSecret, []stmt.Key{pub("n1")}, true},
 	} {
 		if _, err := olga.SetSecret(id, Secret{Name: x.name, Box: []byte("box"), Sum: [32]byte{1}, To: x.to}); (err == nil) != x.ok {
 			t.Errorf("%s: %v", x.name, err)
@@ -111,7 +112,7 @@ func TestGrantStatementsProveHostsAndSecrets(t *testing.T) {
 		t.Fatal(err)
 	}
 	w.raws = append(w.raws, raws...)
-	doc, _ := ParseDocID(id)
+	doc, _ := appspec.ParseDocID(id)
 	guest := &world{t: t, net: w.net, root: w.root, most: defaultLimits, raws: w.merged().GrantStatements(doc, []stmt.Key{pub("n1"), pub("n2")})}
 	v := guest.merged().View()
 	if spec, _ := v.Instance(id); !v.MayRun(&spec, pub("n1")) || v.MayRun(&spec, pub("n2")) || len(v.Secrets(id)) != 1 {

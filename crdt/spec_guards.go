@@ -10,6 +10,7 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/internal/fence"
 )
@@ -23,23 +24,16 @@ const passwordLabel = "formd.passwords"
 // copiesLabel is plan.CopiesLabel.
 const copiesLabel = "formd.copies"
 
-// Turns tells how often the owner has changed three protections of an instance.
-type Turns struct {
-	Fence    uint32 `cbor:"fence,omitempty"`
-	Hosts    uint32 `cbor:"hosts,omitempty"`
-	Password uint32 `cbor:"password,omitempty"` // was added or removed
-}
-
 // guard is a setting that protects an instance. It has either compare or text.
 type guard struct {
-	copyTo func(to, from *Spec)
+	copyTo func(to, from *appspec.Spec)
 	// compare is a total order of the values of a fence's limit, in which the narrower one is less.
 	compare func(a, b fence.Fence) int
 	// text encodes a value that an older form or a delegate changes without counting it. A rival therefore replaces only
 	// a value that its own side has had.
-	text func(*Spec) []byte
+	text func(*appspec.Spec) []byte
 	// counts, if not nil, selects the changes that count.
-	counts func(old, now *Spec) bool
+	counts func(old, now *appspec.Spec) bool
 }
 
 // The order of the guards in a root.
@@ -59,52 +53,54 @@ const (
 
 var guards = [...]guard{
 	guardEgress: {
-		copyTo: func(to, from *Spec) { to.Fence.Egress, to.Fence.FromFile = from.Fence.Egress, from.Fence.FromFile },
+		copyTo: func(to, from *appspec.Spec) {
+			to.Fence.Egress, to.Fence.FromFile = from.Fence.Egress, from.Fence.FromFile
+		},
 		compare: func(a, b fence.Fence) int {
 			return cmp.Or(cmp.Compare(widthOf(a.Egress), widthOf(b.Egress)), cmp.Compare(a.Egress, b.Egress))
 		},
 	},
 	guardIsolation: {
-		copyTo:  func(to, from *Spec) { to.Fence.Isolated = from.Fence.Isolated },
+		copyTo:  func(to, from *appspec.Spec) { to.Fence.Isolated = from.Fence.Isolated },
 		compare: func(a, b fence.Fence) int { return cmp.Compare(byteOf(b.Isolated), byteOf(a.Isolated)) },
 	},
 	guardLifetime: {
-		copyTo: func(to, from *Spec) { to.Fence.Expires = from.Fence.Expires },
+		copyTo: func(to, from *appspec.Spec) { to.Fence.Expires = from.Fence.Expires },
 		compare: func(a, b fence.Fence) int {
 			return cmp.Compare(cmp.Or(a.Expires, math.MaxInt64), cmp.Or(b.Expires, math.MaxInt64))
 		},
 	},
 	guardHosts: {copyTo: copyHosts, text: encodeHosts},
 	guardChain: {
-		copyTo: func(to, from *Spec) { to.PublicChain = from.PublicChain },
-		text:   func(s *Spec) []byte { return []byte{byteOf(s.PublicChain)} },
+		copyTo: func(to, from *appspec.Spec) { to.PublicChain = from.PublicChain },
+		text:   func(s *appspec.Spec) []byte { return []byte{byteOf(s.PublicChain)} },
 	},
 	guardPassword: {
-		copyTo: func(to, from *Spec) { copyLabel(to, from, passwordLabel) },
-		text:   func(s *Spec) []byte { return []byte(s.Labels[passwordLabel]) },
+		copyTo: func(to, from *appspec.Spec) { copyLabel(to, from, passwordLabel) },
+		text:   func(s *appspec.Spec) []byte { return []byte(s.Labels[passwordLabel]) },
 	},
 	guardSSH: {
-		copyTo: func(to, from *Spec) { to.SSHKeys, to.KitKeys = from.SSHKeys, from.KitKeys },
-		text:   func(s *Spec) []byte { return []byte(strings.Join(s.SSHKeys, "\n")) },
-		counts: func(old, now *Spec) bool { // a second laptop adds its key without a root
+		copyTo: func(to, from *appspec.Spec) { to.SSHKeys, to.KitKeys = from.SSHKeys, from.KitKeys },
+		text:   func(s *appspec.Spec) []byte { return []byte(strings.Join(s.SSHKeys, "\n")) },
+		counts: func(old, now *appspec.Spec) bool { // a second laptop adds its key without a root
 			return slices.ContainsFunc(old.SSHKeys, func(k string) bool { return !slices.Contains(now.SSHKeys, k) })
 		},
 	},
 	guardCopies: {
-		copyTo: func(to, from *Spec) {
+		copyTo: func(to, from *appspec.Spec) {
 			to.Replicate, to.Copies = from.Replicate, from.Copies
 			copyLabel(to, from, copiesLabel)
 		},
-		text: func(s *Spec) []byte { return fmt.Appendf(nil, "%s %d", s.Replicate, s.Copies) },
+		text: func(s *appspec.Spec) []byte { return fmt.Appendf(nil, "%s %d", s.Replicate, s.Copies) },
 	},
 	guardGrant: {copyTo: copyGrantRule, text: encodeGrantRule},
 	guardPrivate: {
-		copyTo: func(to, from *Spec) { to.Private = from.Private },
-		text:   func(s *Spec) []byte { return []byte{byteOf(s.Private)} },
+		copyTo: func(to, from *appspec.Spec) { to.Private = from.Private },
+		text:   func(s *appspec.Spec) []byte { return []byte{byteOf(s.Private)} },
 	},
 	guardNetworks: {
-		copyTo: func(to, from *Spec) { to.Networks = from.Networks },
-		text:   func(s *Spec) []byte { return []byte(strings.Join(s.Networks, "\n")) },
+		copyTo: func(to, from *appspec.Spec) { to.Networks = from.Networks },
+		text:   func(s *appspec.Spec) []byte { return []byte(strings.Join(s.Networks, "\n")) },
 	},
 }
 
@@ -125,8 +121,8 @@ func widthOf(list fence.Egress) int {
 	return len(list)
 }
 
-func encodeHosts(s *Spec) []byte {
-	text := []byte{byteOf(s.AnyHost), byteOf(s.Labels[HostsLabel] != "")}
+func encodeHosts(s *appspec.Spec) []byte {
+	text := []byte{byteOf(s.AnyHost), byteOf(s.Labels[appspec.HostsLabel] != "")}
 	for _, k := range s.Operators {
 		text = append(text, k[:]...)
 	}
@@ -134,25 +130,25 @@ func encodeHosts(s *Spec) []byte {
 }
 
 // copyHosts also takes the voters that were chosen among the new hosts.
-func copyHosts(to, from *Spec) {
+func copyHosts(to, from *appspec.Spec) {
 	to.Operators, to.AnyHost, to.Leaving = from.Operators, from.AnyHost, from.Leaving
-	copyLabel(to, from, HostsLabel)
+	copyLabel(to, from, appspec.HostsLabel)
 	if from.Term > to.Term && len(from.Voters) > 0 && len(to.Voters) > 0 {
 		to.Voters, to.Term = from.Voters, from.Term
 	}
 }
 
 // encodeGrantRule returns the parts of a grant that say which machines and peers the owner trusts.
-func encodeGrantRule(s *Spec) []byte {
+func encodeGrantRule(s *appspec.Spec) []byte {
 	if s.Grant == nil {
 		return nil
 	}
-	text, _ := stmt.Marshal(Grant{Firmware: s.Grant.Firmware, Chips: s.Grant.Chips, PlainPeers: s.Grant.PlainPeers}) // these types always encode
+	text, _ := stmt.Marshal(appspec.Grant{Firmware: s.Grant.Firmware, Chips: s.Grant.Chips, PlainPeers: s.Grant.PlainPeers}) // these types always encode
 	return text
 }
 
 // copyGrantRule also takes the revocation lists, if they are newer.
-func copyGrantRule(to, from *Spec) {
+func copyGrantRule(to, from *appspec.Spec) {
 	if to.Grant == nil || from.Grant == nil {
 		return
 	}
@@ -164,7 +160,7 @@ func copyGrantRule(to, from *Spec) {
 	to.Grant = &g
 }
 
-func copyLabel(to, from *Spec, name string) {
+func copyLabel(to, from *appspec.Spec, name string) {
 	delete(to.Labels, name)
 	if from.Labels[name] != "" {
 		if to.Labels == nil {
@@ -174,13 +170,13 @@ func copyLabel(to, from *Spec, name string) {
 	}
 }
 
-func (g guard) sumOf(s *Spec) uint32 {
+func (g guard) sumOf(s *appspec.Spec) uint32 {
 	sum := sha256.Sum256(g.text(s))
 	return binary.BigEndian.Uint32(sum[:])
 }
 
 // isTurned reports whether a change counts for g.
-func (g guard) isTurned(old, now *Spec) bool {
+func (g guard) isTurned(old, now *appspec.Spec) bool {
 	switch {
 	case g.counts != nil:
 		return g.counts(old, now)
@@ -190,6 +186,6 @@ func (g guard) isTurned(old, now *Spec) bool {
 	return g.compare(old.Fence, now.Fence) != 0
 }
 
-func turnsAnyGuard(old, now *Spec) bool {
+func turnsAnyGuard(old, now *appspec.Spec) bool {
 	return slices.ContainsFunc(guards[:], func(g guard) bool { return g.isTurned(old, now) })
 }

@@ -7,6 +7,7 @@ import (
 	"math"
 	"slices"
 
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/internal/fence"
 	"github.com/formthefog/formation/internal/lists"
@@ -15,8 +16,6 @@ import (
 // Of two concurrent roots, only one counts. A protection that the other one has set must not end that way. So a root
 // says how often the owner has changed each guard, and a document keeps the losing roots that have the latest change of
 // one: its rivals. The marks of openings make rivals too.
-
-const keyTurns = "turns"
 
 // maxFormerSums is how many changes of one side a rival can bridge.
 const maxFormerSums = 16
@@ -38,10 +37,10 @@ type contender struct {
 }
 
 // readTurns returns a zero turn for each guard unless ops have valid ones.
-func readTurns(ops []Op) (all [len(guards)]turn) {
+func readTurns(ops []appspec.Op) (all [len(guards)]turn) {
 	var turns []turn
-	if at := findOp(ops, keyTurns); at >= 0 && stmt.Unmarshal(ops[at].Value, &turns) == nil &&
-		!slices.ContainsFunc(turns, func(t turn) bool { return !isValidCounter(t.Count) }) {
+	if at := appspec.FindOp(ops, appspec.KeyTurns); at >= 0 && stmt.Unmarshal(ops[at].Value, &turns) == nil &&
+		!slices.ContainsFunc(turns, func(t turn) bool { return !appspec.IsValidCounter(t.Count) }) {
 		copy(all[:], turns)
 	}
 	return all
@@ -49,7 +48,7 @@ func readTurns(ops []Op) (all [len(guards)]turn) {
 
 // readContender returns nil for a statement that can never be a rival.
 func readContender(r rec, b *specBody) *contender {
-	if !b.Owner.IsZero() || findOp(b.Ops, keyTurns) < 0 && findOp(b.Ops, keyMarks) < 0 {
+	if !b.Owner.IsZero() || appspec.FindOp(b.Ops, appspec.KeyTurns) < 0 && appspec.FindOp(b.Ops, appspec.KeyMarks) < 0 {
 		return nil
 	}
 	c := &contender{rec: r, isRoot: b.isRoot(), marks: readMarks(b.Ops)}
@@ -58,9 +57,9 @@ func readContender(r rec, b *specBody) *contender {
 	} else if !c.isRoot {
 		return c
 	}
-	var s Spec
-	s.setValues((&Change{Ops: b.Ops}).rootValues())
-	if s.Unknown[keyFence] == nil {
+	var s appspec.Spec
+	s.SetValues((&Change{Ops: b.Ops}).rootValues())
+	if s.Unknown[appspec.KeyFence] == nil {
 		c.fence = s.Fence
 		for g, t := range readTurns(b.Ops) {
 			c.counts[g] = t.Count
@@ -96,7 +95,7 @@ func findSetter(all []*contender, g int) (best *contender) {
 }
 
 // readSetter returns the values and the turn of findSetter's root. The spec is nil if there is none.
-func (d *document) readSetter(g int) (s *Spec, t turn, isRival bool, err error) {
+func (d *document) readSetter(g int) (s *appspec.Spec, t turn, isRival bool, err error) {
 	r := findSetter(d.listCounted(), g)
 	if r == nil {
 		return nil, t, false, nil
@@ -105,8 +104,8 @@ func (d *document) readSetter(g int) (s *Spec, t turn, isRival bool, err error) 
 	if err != nil {
 		return nil, t, false, err
 	}
-	s = &Spec{}
-	s.setValues(c.rootValues())
+	s = &appspec.Spec{}
+	s.SetValues(c.rootValues())
 	return s, readTurns(c.Ops)[g], r != d.root.contender, nil
 }
 
@@ -132,14 +131,14 @@ func (d *document) listContenders() []*contender {
 	return all
 }
 
-func (d *document) sumTurns() Turns {
+func (d *document) sumTurns() appspec.Turns {
 	var n [len(guards)]uint32
 	for _, r := range d.listCounted() {
 		for g := range n {
 			n[g] = max(n[g], uint32(r.counts[g]))
 		}
 	}
-	return Turns{n[guardEgress] + n[guardIsolation] + n[guardLifetime], n[guardHosts], n[guardPassword]}
+	return appspec.Turns{n[guardEgress] + n[guardIsolation] + n[guardLifetime], n[guardHosts], n[guardPassword]}
 }
 
 // chooseRivals returns those of the losers that have the latest change of a guard or an opening.
@@ -176,7 +175,7 @@ func (d *document) isRival(r *contender) bool {
 
 // mayBeRival reports whether a statement has lost and would be kept. It does not check the signature.
 func (d *document) mayBeRival(st *stmt.Statement) bool {
-	if !bytes.Contains(st.Body, []byte(keyTurns)) && !bytes.Contains(st.Body, []byte(keyMarks)) {
+	if !bytes.Contains(st.Body, []byte(appspec.KeyTurns)) && !bytes.Contains(st.Body, []byte(appspec.KeyMarks)) {
 		return false
 	}
 	b, _, err := decodeSpec(st)
@@ -184,7 +183,7 @@ func (d *document) mayBeRival(st *stmt.Statement) bool {
 }
 
 // keepIfRival stores a losing statement, which may be nil, and reports whether it did.
-func (s *State) keepIfRival(id DocID, r *contender) bool {
+func (s *State) keepIfRival(id appspec.DocID, r *contender) bool {
 	d := s.docs.get(id)
 	if !d.isRival(r) {
 		return false
@@ -214,13 +213,13 @@ func (d *document) rivalRecords() []rec {
 }
 
 // applyRivals returns the values of a document with the guards and withdrawals of its rivals.
-func (d *document) applyRivals(vals []Op) ([]Op, error) {
-	var signed Spec
-	signed.setValues(vals)
-	if signed.Unknown[keyFence] != nil {
+func (d *document) applyRivals(vals []appspec.Op) ([]appspec.Op, error) {
+	var signed appspec.Spec
+	signed.SetValues(vals)
+	if signed.Unknown[appspec.KeyFence] != nil {
 		return vals, nil
 	}
-	merged := signed.clone()
+	merged := signed.Clone()
 	for i, g := range guards {
 		rival, t, isRival, err := d.readSetter(i)
 		if err != nil {
@@ -235,13 +234,13 @@ func (d *document) applyRivals(vals []Op) ([]Op, error) {
 	if signed.HasFallback() && !signed.IsConfidential() { // only a signed fallback gets the key
 		merged.Fallback.For = merged.ReleaseID()
 	}
-	ops, err := merged.opsFrom(&signed)
-	return append(valuesAfter(vals, ops), Op{Key: keyGeneration, Value: stmt.AppendUint(nil, signed.Generation)}), err
+	ops, err := merged.OpsFrom(&signed)
+	return append(valuesAfter(vals, ops), appspec.Op{Key: appspec.KeyGeneration, Value: stmt.AppendUint(nil, signed.Generation)}), err
 }
 
 // countTurns returns the values of the next root, which changes old to now. A spec that fills its root goes without turns,
 // as those of older versions do, unless an earlier root would then overrule it.
-func (d *document) countTurns(vals []Op, old, now *Spec) ([]Op, error) {
+func (d *document) countTurns(vals []appspec.Op, old, now *appspec.Spec) ([]appspec.Op, error) {
 	turns, isChanged, isNeeded := make([]turn, len(guards)), false, false
 	for i, g := range guards {
 		setter, t, _, err := d.readSetter(i)
@@ -263,14 +262,14 @@ func (d *document) countTurns(vals []Op, old, now *Spec) ([]Op, error) {
 		return vals, nil
 	}
 	value, err := stmt.Marshal(turns)
-	if vals = valuesAfter(vals, []Op{{Key: keyTurns, Value: value}}); len(vals) >= MaxOps && !isNeeded {
-		vals = slices.DeleteFunc(vals, func(op Op) bool { return op.Key == keyTurns })
+	if vals = valuesAfter(vals, []appspec.Op{{Key: appspec.KeyTurns, Value: value}}); len(vals) >= MaxOps && !isNeeded {
+		vals = slices.DeleteFunc(vals, func(op appspec.Op) bool { return op.Key == appspec.KeyTurns })
 	}
 	return vals, err
 }
 
 // isOverruled reports whether the rivals would undo one of the ops that lead to now.
-func (s *State) isOverruled(d *document, now *Spec, ops []Op) (bool, error) {
+func (s *State) isOverruled(d *document, now *appspec.Spec, ops []appspec.Op) (bool, error) {
 	vals, err := s.mergedValues(d)
 	if err != nil || len(d.rivals) == 0 {
 		return false, err
@@ -278,10 +277,10 @@ func (s *State) isOverruled(d *document, now *Spec, ops []Op) (bool, error) {
 	if vals, err = d.applyRivals(valuesAfter(vals, ops)); err != nil {
 		return false, err
 	}
-	var got Spec
-	got.setValues(vals)
-	undone, err := got.opsFrom(now)
-	return slices.ContainsFunc(undone, func(op Op) bool { return op.Key != keyFallback && findOp(ops, op.Key) >= 0 }), err
+	var got appspec.Spec
+	got.SetValues(vals)
+	undone, err := got.OpsFrom(now)
+	return slices.ContainsFunc(undone, func(op appspec.Op) bool { return op.Key != appspec.KeyFallback && appspec.FindOp(ops, op.Key) >= 0 }), err
 }
 
 // CheckRivals refuses a client's statement that the merge would accept only because of rivals. One that has lost would

@@ -8,16 +8,19 @@ import (
 
 	"pgregory.net/rapid"
 
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/internal/fence"
 	"github.com/formthefog/formation/internal/lists"
 )
 
 // addDomain is a change that needs a root, and is no guard.
-func addDomain(s *Spec) { s.Domains = append(s.Domains, fmt.Sprintf("d%d.test", len(s.Domains))) }
+func addDomain(s *appspec.Spec) {
+	s.Domains = append(s.Domains, fmt.Sprintf("d%d.test", len(s.Domains)))
+}
 
 // splitAndHeal makes the changes of each side on a node of its own, and returns the nodes once they have synchronised.
-func splitAndHeal(t *rapid.T, w *world, id string, sides [][]func(*Spec)) (nodes []*State) {
+func splitAndHeal(t *rapid.T, w *world, id string, sides [][]func(*appspec.Spec)) (nodes []*State) {
 	shared := slices.Clone(w.raws)
 	for _, changes := range sides {
 		laptop, node, first := w.author("olga", shared), w.state(), len(w.raws)
@@ -37,10 +40,10 @@ func splitAndHeal(t *rapid.T, w *world, id string, sides [][]func(*Spec)) (nodes
 }
 
 func TestASplitEndsNoLimit(t *testing.T) {
-	type change = func(*Spec)
-	limit := func(f fence.Fence) change { return func(s *Spec) { s.SetFence(s.Fence.Narrow(f)) } }
+	type change = func(*appspec.Spec)
+	limit := func(f fence.Fence) change { return func(s *appspec.Spec) { s.SetFence(s.Fence.Narrow(f)) } }
 	listed, isolated, expiring := fence.Fence{Egress: "a.test"}, fence.Fence{Isolated: true}, fence.Fence{Expires: 1 << 36}
-	open := func(s *Spec) { s.SetFence(fence.Fence{}) }
+	open := func(s *appspec.Spec) { s.SetFence(fence.Fence{}) }
 	other := addDomain
 	for name, tt := range map[string]struct {
 		before fence.Fence
@@ -56,12 +59,12 @@ func TestASplitEndsNoLimit(t *testing.T) {
 		t.Run(name, rapid.MakeCheck(func(t *rapid.T) {
 			w := newWorld(t)
 			w.member(stmt.MemberBody{Key: pub("olga"), Role: stmt.RoleOwner, Budget: rapid.SampledFrom([]uint64{0, DefaultBudget}).Draw(t, "budget")})
-			spec := Spec{Name: "box"}
+			spec := appspec.Spec{Name: "box"}
 			spec.SetFence(tt.before)
 			id := w.createSpec(w.author("olga", nil), spec)
 			nodes := splitAndHeal(t, w, id, tt.sides)
 			expect := func(node *State, want fence.Fence, isSettled bool) {
-				doc, _ := ParseDocID(id)
+				doc, _ := appspec.ParseDocID(id)
 				s, _ := node.View().Instance(id)
 				if s.Fence != want || (s.Labels[fence.Label] == "") != want.IsZero() || len(s.Unknown) > 0 || isSettled && len(node.docs.get(doc).rivals) > 0 {
 					t.Fatalf("want %+v, got %+v with %d rivals", want, s, len(node.docs.get(doc).rivals))
@@ -74,7 +77,7 @@ func TestASplitEndsNoLimit(t *testing.T) {
 			for _, next := range []struct {
 				change
 				want fence.Fence
-			}{{func(s *Spec) { s.Restart++ }, tt.want}, {open, fence.Fence{}}} {
+			}{{func(s *appspec.Spec) { s.Restart++ }, tt.want}, {open, fence.Fence{}}} {
 				w.keep(w.author("olga", nodes[0].OwnerStatements(pub("olga"))).Set(id, next.change))
 				applyAll(nodes[0], shuffled(t, w.raws))
 				expect(nodes[0], next.want, true)
@@ -83,16 +86,16 @@ func TestASplitEndsNoLimit(t *testing.T) {
 	}
 }
 
-func onHosts(names ...string) func(*Spec) {
-	return func(s *Spec) {
-		s.Leaving, s.Operators, s.Labels = s.Operators, lists.Map(names, pub), map[string]string{HostsLabel: HostsNamed}
-		s.Partition, s.Voters = PartitionFence, s.Operators[:1]
+func onHosts(names ...string) func(*appspec.Spec) {
+	return func(s *appspec.Spec) {
+		s.Leaving, s.Operators, s.Labels = s.Operators, lists.Map(names, pub), map[string]string{appspec.HostsLabel: appspec.HostsNamed}
+		s.Partition, s.Voters = appspec.PartitionFence, s.Operators[:1]
 	}
 }
 
 func TestASplitUndoesNoChangeOfHosts(t *testing.T) {
-	type change = func(*Spec)
-	handOver, hideChain := func(s *Spec) { s.Leaving = nil }, func(s *Spec) { s.PublicChain = false }
+	type change = func(*appspec.Spec)
+	handOver, hideChain := func(s *appspec.Spec) { s.Leaving = nil }, func(s *appspec.Spec) { s.PublicChain = false }
 	busy := []change{addDomain, addDomain, addDomain, addDomain}
 	for name, tt := range map[string]struct {
 		sides [][]change
@@ -107,7 +110,7 @@ func TestASplitUndoesNoChangeOfHosts(t *testing.T) {
 		t.Run(name, rapid.MakeCheck(func(t *rapid.T) {
 			w := newWorld(t)
 			w.member(stmt.MemberBody{Key: pub("olga"), Role: stmt.RoleOwner, Budget: rapid.SampledFrom([]uint64{0, DefaultBudget}).Draw(t, "budget")})
-			want := Spec{Name: "box", PublicChain: true}
+			want := appspec.Spec{Name: "box", PublicChain: true}
 			onHosts("a")(&want)
 			id := w.createSpec(w.author("olga", nil), want)
 			nodes := splitAndHeal(t, w, id, tt.sides)
@@ -115,7 +118,7 @@ func TestASplitUndoesNoChangeOfHosts(t *testing.T) {
 				c(&want)
 			}
 			expect := func(node *State) {
-				describe := func(s Spec) string {
+				describe := func(s appspec.Spec) string {
 					return fmt.Sprint(s.Operators, s.Leaving, s.Voters, s.Labels, s.PublicChain, len(s.Unknown))
 				}
 				if s, _ := node.View().Instance(id); describe(s) != describe(want) || len(s.Domains) != len(busy) {
@@ -125,7 +128,7 @@ func TestASplitUndoesNoChangeOfHosts(t *testing.T) {
 			for _, node := range nodes {
 				expect(node)
 			}
-			for _, next := range []change{func(s *Spec) { s.Restart++ }, onHosts("a")} {
+			for _, next := range []change{func(s *appspec.Spec) { s.Restart++ }, onHosts("a")} {
 				next(&want)
 				w.keep(w.author("olga", nodes[0].OwnerStatements(pub("olga"))).Set(id, next))
 				applyAll(nodes[0], shuffled(t, w.raws))
@@ -139,13 +142,13 @@ func TestASplitKeepsAPasswordAndTheEndOfAnSSHKey(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		w := newWorld(t)
 		w.member(stmt.MemberBody{Key: pub("olga"), Role: stmt.RoleOwner})
-		id := w.createSpec(w.author("olga", nil), Spec{Name: "box", SSHKeys: []string{"olga", "former colleague"}})
-		for _, node := range splitAndHeal(t, w, id, [][]func(*Spec){
-			{func(s *Spec) { s.SSHKeys = s.SSHKeys[:1] }},
-			{func(s *Spec) { s.Labels = map[string]string{passwordLabel: "checked"} }},
+		id := w.createSpec(w.author("olga", nil), appspec.Spec{Name: "box", SSHKeys: []string{"olga", "former colleague"}})
+		for _, node := range splitAndHeal(t, w, id, [][]func(*appspec.Spec){
+			{func(s *appspec.Spec) { s.SSHKeys = s.SSHKeys[:1] }},
+			{func(s *appspec.Spec) { s.Labels = map[string]string{passwordLabel: "checked"} }},
 			{addDomain, addDomain},
 		}) {
-			if s, _ := node.View().Instance(id); len(s.SSHKeys) != 1 || s.Labels[passwordLabel] == "" || len(s.Domains) != 2 || s.Turns != (Turns{Password: 1}) {
+			if s, _ := node.View().Instance(id); len(s.SSHKeys) != 1 || s.Labels[passwordLabel] == "" || len(s.Domains) != 2 || s.Turns != (appspec.Turns{Password: 1}) {
 				t.Fatalf("a side has lost its change: %+v", s)
 			}
 		}
@@ -157,23 +160,23 @@ func TestAnOlderFormStillChangesHosts(t *testing.T) {
 		t.Run(name, rapid.MakeCheck(func(t *rapid.T) {
 			w := newWorld(t)
 			w.member(stmt.MemberBody{Key: pub("olga"), Role: stmt.RoleOwner})
-			id := w.createSpec(w.author("olga", nil), Spec{Name: "box", Operators: []stmt.Key{pub("a")}})
-			sides, want := [][]func(*Spec){{onHosts("b")}}, []stmt.Key{pub("a")}
+			id := w.createSpec(w.author("olga", nil), appspec.Spec{Name: "box", Operators: []stmt.Key{pub("a")}})
+			sides, want := [][]func(*appspec.Spec){{onHosts("b")}}, []stmt.Key{pub("a")}
 			if isSplit {
-				sides, want = append(sides, []func(*Spec){addDomain, addDomain}), []stmt.Key{pub("c")}
+				sides, want = append(sides, []func(*appspec.Spec){addDomain, addDomain}), []stmt.Key{pub("c")}
 			}
 			node := splitAndHeal(t, w, id, sides)[0]
 
 			// It sees only the root that counts, and copies the turns as an unknown key.
 			older := w.author("olga", w.raws)
-			doc, _ := ParseDocID(id)
+			doc, _ := appspec.ParseDocID(id)
 			d := older.state.docs.get(doc)
 			vals, err := older.state.mergedValues(d)
 			hosts, _ := stmt.Marshal(want)
 			if err != nil {
 				t.Fatal(err)
 			}
-			root, _, err := older.newRoot(valuesAfter(vals, []Op{{Key: keyOperators, Value: hosts}, {Key: prefixLabel + HostsLabel, Value: []byte{0xf6}}}), nil, d.device, d.counter, d.epoch+1, 9, d.headIDs())
+			root, _, err := older.newRoot(valuesAfter(vals, []appspec.Op{{Key: "operators", Value: hosts}, {Key: "label/" + appspec.HostsLabel, Value: []byte{0xf6}}}), nil, d.device, d.counter, d.epoch+1, 9, d.headIDs())
 			if err != nil {
 				t.Fatal(err)
 			}
@@ -189,17 +192,19 @@ func TestAnOlderFormStillChangesHosts(t *testing.T) {
 
 func TestTurnsTakeNoKeyFromAFullSpec(t *testing.T) {
 	w, olga, _ := confidentialWorld(t)
-	id := w.createSpec(olga, Spec{Name: "box", Operators: []stmt.Key{pub("a")}})
-	on := func(host string) func(*Spec) { return func(s *Spec) { s.Operators = []stmt.Key{pub(host)} } }
+	id := w.createSpec(olga, appspec.Spec{Name: "box", Operators: []stmt.Key{pub("a")}})
+	on := func(host string) func(*appspec.Spec) {
+		return func(s *appspec.Spec) { s.Operators = []stmt.Key{pub(host)} }
+	}
 	w.keep(olga.Set(id, on("b")))
-	w.keep(olga.Set(id, func(s *Spec) {
+	w.keep(olga.Set(id, func(s *appspec.Spec) {
 		s.Env = map[string]string{}
 		for n := range MaxOps - 3 { // beside the name, the hosts and the generation
 			s.Env[fmt.Sprint("V", n)] = "1"
 		}
 	}))
 	w.keep(olga.Set(id, on("c")))
-	if _, err := olga.Set(id, on("a")); !errors.Is(err, ErrInvalid) {
+	if _, err := olga.Set(id, on("a")); !errors.Is(err, stmt.ErrInvalid) {
 		t.Errorf("a change that the first root would undo: %v", err)
 	}
 	if s := w.author("olga", w.raws).Instances()[0]; s.Operators[0] != pub("c") || len(s.Env) != MaxOps-3 {

@@ -7,6 +7,7 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/internal/lists"
 )
@@ -14,8 +15,6 @@ import (
 // An opening is one way into an instance: a public port, a domain, an SSH key, a delegate, or that it runs at all. The
 // owner's statements mark the openings that they withdraw. A losing statement with the latest mark of one is a rival, so
 // the opening stays withdrawn, whatever else the other side of a split has changed.
-
-const keyMarks = "marks"
 
 const (
 	// maxMarks is how many openings a document remembers. The latest marks count.
@@ -46,10 +45,10 @@ type mark struct {
 func (m mark) isWithdrawal() bool { return m.Stamp%2 == 1 }
 
 // readMarks returns the marks in ops, the latest first, or nil unless they are valid.
-func readMarks(ops []Op) (marks []mark) {
-	at := findOp(ops, keyMarks)
+func readMarks(ops []appspec.Op) (marks []mark) {
+	at := appspec.FindOp(ops, appspec.KeyMarks)
 	if at < 0 || stmt.Unmarshal(ops[at].Value, &marks) != nil || len(marks) > maxMarks ||
-		slices.ContainsFunc(marks, func(m mark) bool { return !isValidCounter(m.Stamp) }) {
+		slices.ContainsFunc(marks, func(m mark) bool { return !appspec.IsValidCounter(m.Stamp) }) {
 		return nil
 	}
 	return latestMarks(marks)
@@ -68,9 +67,9 @@ func latestMarks(all []mark) (latest []mark) {
 }
 
 // withdraw removes the openings that selects accepts. It changes the lists of s in place.
-func (s *Spec) withdraw(selects func(opening) bool) {
-	if s.Phase != PhaseStopped && selects(openingOf("phase", string(PhaseRunning))) {
-		s.Phase = PhaseStopped
+func withdraw(s *appspec.Spec, selects func(opening) bool) {
+	if s.Phase != appspec.PhaseStopped && selects(openingOf("phase", string(appspec.PhaseRunning))) {
+		s.Phase = appspec.PhaseStopped
 	}
 	for i, entry := range s.Expose {
 		if port, isPublic := strings.CutSuffix(entry, publicSuffix); isPublic && selects(openingOf("port", port)) {
@@ -92,16 +91,16 @@ func keyOfLine(line string) string {
 }
 
 // listOpenings leaves out the domains that a ship has removed, and that stay only for its fallback.
-func (s *Spec) listOpenings() (all []opening) {
+func listOpenings(s *appspec.Spec) (all []opening) {
 	current := *s
 	current.Domains = lists.Filter(s.Domains, func(rule string) bool { return !strings.Contains(rule, formerOption) })
-	current.withdraw(func(o opening) bool { all = append(all, o); return false })
+	withdraw(&current, func(o opening) bool { all = append(all, o); return false })
 	return all
 }
 
 // findMovedSite returns the site's former port, if a change has replaced it by a new one. That port is not withdrawn,
 // because the former release would be left without a site.
-func findMovedSite(old, now *Spec) (port opening, isMoved bool) {
+func findMovedSite(old, now *appspec.Spec) (port opening, isMoved bool) {
 	isSite := func(entry string) bool { return strings.HasSuffix(entry, "/tcp"+publicSuffix) }
 	was, had := lists.Find(old.Expose, isSite)
 	is, has := lists.Find(now.Expose, isSite)
@@ -110,14 +109,14 @@ func findMovedSite(old, now *Spec) (port opening, isMoved bool) {
 }
 
 // nextMarks returns the marks after a change from old to now. isNeeded means that a known one would undo the change.
-func nextMarks(known []mark, old, now *Spec) (marks []mark, isNeeded bool) {
+func nextMarks(known []mark, old, now *appspec.Spec) (marks []mark, isNeeded bool) {
 	known = latestMarks(known)
-	stamp, open := uint64(0), now.listOpenings()
+	stamp, open := uint64(0), listOpenings(now)
 	site, isMoved := findMovedSite(old, now)
 	if len(known) > 0 {
 		stamp = (known[0].Stamp | 1) + 1
 	}
-	for _, o := range old.listOpenings() {
+	for _, o := range listOpenings(old) {
 		if !slices.Contains(open, o) && (o != site || !isMoved) {
 			marks = append(marks, mark{Of: o, Stamp: stamp + 1})
 		}
@@ -133,36 +132,36 @@ func nextMarks(known []mark, old, now *Spec) (marks []mark, isNeeded bool) {
 
 // markOpenings returns the values of the next root, which changes old to now. A spec that fills its root goes without
 // marks, unless an earlier statement would then overrule it.
-func (d *document) markOpenings(vals []Op, old, now *Spec) ([]Op, error) {
+func (d *document) markOpenings(vals []appspec.Op, old, now *appspec.Spec) ([]appspec.Op, error) {
 	marks, isNeeded := nextMarks(collectMarks(d.listContenders()), old, now)
-	vals = slices.DeleteFunc(vals, func(op Op) bool { return op.Key == keyMarks })
+	vals = slices.DeleteFunc(vals, func(op appspec.Op) bool { return op.Key == appspec.KeyMarks })
 	if len(marks) == 0 || len(vals)+1 >= MaxOps && !isNeeded {
 		return vals, nil
 	}
 	value, err := stmt.Marshal(marks)
-	return append(vals, Op{Key: keyMarks, Value: value}), err
+	return append(vals, appspec.Op{Key: appspec.KeyMarks, Value: value}), err
 }
 
 // withMarks adds to an owner's change the op that turns the marks of the values before into those after.
-func withMarks(ops, before, after []Op) []Op {
+func withMarks(ops, before, after []appspec.Op) []appspec.Op {
 	marks := readMarks(after)
 	if slices.Equal(readMarks(before), marks) {
 		return ops
 	}
-	op := Op{Key: keyMarks, Value: []byte(cborNull)}
+	op := appspec.Removal(appspec.KeyMarks)
 	if marks != nil {
-		op = after[findOp(after, keyMarks)]
+		op = after[appspec.FindOp(after, appspec.KeyMarks)]
 	}
 	ops = append(slices.Clone(ops), op)
-	sortOps(ops)
+	appspec.SortOps(ops)
 	return ops
 }
 
 // isOnlyStop reports whether a change loses nothing when it becomes a rival.
-func isOnlyStop(ops []Op) bool {
-	var s Spec
-	s.setValues(ops)
-	return len(ops) == 2 && findOp(ops, keyMarks) >= 0 && s.Phase == PhaseStopped
+func isOnlyStop(ops []appspec.Op) bool {
+	var s appspec.Spec
+	s.SetValues(ops)
+	return len(ops) == 2 && appspec.FindOp(ops, appspec.KeyMarks) >= 0 && s.Phase == appspec.PhaseStopped
 }
 
 func collectMarks(from []*contender) (all []mark) {
@@ -184,11 +183,11 @@ func (d *document) findWithdrawn() func(opening) bool {
 }
 
 // applyWithdrawals also changes the fallback, or a failed release would bring an opening back.
-func (d *document) applyWithdrawals(s *Spec) {
+func (d *document) applyWithdrawals(s *appspec.Spec) {
 	isWithdrawn := d.findWithdrawn()
-	s.withdraw(isWithdrawn)
-	previous := Spec{Expose: slices.Clone(s.Fallback.Expose), SSHKeys: slices.Clone(s.Fallback.SSHKeys)}
-	previous.withdraw(isWithdrawn)
+	withdraw(s, isWithdrawn)
+	previous := appspec.Spec{Expose: slices.Clone(s.Fallback.Expose), SSHKeys: slices.Clone(s.Fallback.SSHKeys)}
+	withdraw(&previous, isWithdrawn)
 	s.Fallback.Expose, s.Fallback.SSHKeys = previous.Expose, previous.SSHKeys
 }
 
@@ -198,7 +197,7 @@ func (d *document) listDelegates() []stmt.Key {
 	if len(d.rivals) == 0 {
 		return d.delegates
 	}
-	s := Spec{Delegates: slices.Clone(d.delegates)}
-	s.withdraw(d.findWithdrawn())
+	s := appspec.Spec{Delegates: slices.Clone(d.delegates)}
+	withdraw(&s, d.findWithdrawn())
 	return s.Delegates
 }

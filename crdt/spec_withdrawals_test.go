@@ -9,36 +9,41 @@ import (
 
 	"pgregory.net/rapid"
 
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/internal/lists"
 )
 
 const annsKey = "ssh-ed25519 AAAAC3 ann"
 
-func openSpec() Spec {
-	return Spec{
-		Name: "box", Phase: PhaseRunning, Expose: []string{"80/tcp public", "5432/tcp public"}, Domains: []string{"old.test port=80"},
+func openSpec() appspec.Spec {
+	return appspec.Spec{
+		Name: "box", Phase: appspec.PhaseRunning, Expose: []string{"80/tcp public", "5432/tcp public"}, Domains: []string{"old.test port=80"},
 		SSHKeys: []string{"olga", annsKey, "bob"}, Delegates: []stmt.Key{pub("ci")},
 	}
 }
 
-func setPhase(p Phase) func(*Spec)         { return func(s *Spec) { s.Phase = p } }
-func setPorts(ports ...string) func(*Spec) { return func(s *Spec) { s.Expose = ports } }
-func removeOldDomain(s *Spec)              { s.Domains = s.Domains[1:] }
-func removeDelegates(s *Spec)              { s.Delegates = nil }
+func setPhase(p appspec.Phase) func(*appspec.Spec) { return func(s *appspec.Spec) { s.Phase = p } }
+func setPorts(ports ...string) func(*appspec.Spec) { return func(s *appspec.Spec) { s.Expose = ports } }
+func removeOldDomain(s *appspec.Spec)              { s.Domains = s.Domains[1:] }
+func removeDelegates(s *appspec.Spec)              { s.Delegates = nil }
 
-func removeSSHKey(key string) func(*Spec) {
-	return func(s *Spec) { s.SSHKeys = slices.DeleteFunc(s.SSHKeys, func(k string) bool { return k == key }) }
+func removeSSHKey(key string) func(*appspec.Spec) {
+	return func(s *appspec.Spec) {
+		s.SSHKeys = slices.DeleteFunc(s.SSHKeys, func(k string) bool { return k == key })
+	}
 }
 
-func describeOpenings(s Spec) string {
+func describeOpenings(s appspec.Spec) string {
 	return fmt.Sprint(s.Phase, s.Expose, slices.Contains(s.Domains, openSpec().Domains[0]), s.SSHKeys, s.Delegates, s.Replicate, s.Labels, len(s.Unknown))
 }
 
 func TestASplitReopensNothing(t *testing.T) {
-	type change = func(*Spec)
-	stop, start, hideDatabase := setPhase(PhaseStopped), setPhase(PhaseRunning), setPorts("80/tcp public", "5432/tcp")
-	keepCopies := func(s *Spec) { s.Replicate, s.Labels = ReplicateSync, map[string]string{copiesLabel: "kept"} }
+	type change = func(*appspec.Spec)
+	stop, start, hideDatabase := setPhase(appspec.PhaseStopped), setPhase(appspec.PhaseRunning), setPorts("80/tcp public", "5432/tcp")
+	keepCopies := func(s *appspec.Spec) {
+		s.Replicate, s.Labels = appspec.ReplicateSync, map[string]string{copiesLabel: "kept"}
+	}
 	for name, tt := range map[string]struct {
 		loser, winner []change
 		want          []change // in a network without a split
@@ -53,8 +58,8 @@ func TestASplitReopensNothing(t *testing.T) {
 		"a site that moves":             {[]change{setPorts("8080/tcp public")}, nil, []change{hideDatabase}},
 		"a port on each side":           {[]change{hideDatabase}, []change{setPorts("80/tcp", "5432/tcp public")}, []change{setPorts("80/tcp", "5432/tcp")}},
 		"a domain":                      {[]change{removeOldDomain}, nil, []change{removeOldDomain}},
-		"a domain that a ship removes":  {[]change{func(s *Spec) { s.Domains[0] += formerOption + "2.7" }}, nil, []change{removeOldDomain}},
-		"an SSH key with a new comment": {[]change{removeSSHKey(annsKey)}, []change{func(s *Spec) { s.SSHKeys[1] += "@home" }}, []change{removeSSHKey(annsKey)}},
+		"a domain that a ship removes":  {[]change{func(s *appspec.Spec) { s.Domains[0] += formerOption + "2.7" }}, nil, []change{removeOldDomain}},
+		"an SSH key with a new comment": {[]change{removeSSHKey(annsKey)}, []change{func(s *appspec.Spec) { s.SSHKeys[1] += "@home" }}, []change{removeSSHKey(annsKey)}},
 		"an SSH key on each side":       {[]change{removeSSHKey(annsKey)}, []change{removeSSHKey("bob")}, []change{removeSSHKey(annsKey), removeSSHKey("bob")}},
 		"a delegate":                    {[]change{removeDelegates}, nil, []change{removeDelegates}},
 		"the beginning of copies":       {[]change{keepCopies}, nil, []change{keepCopies}},
@@ -77,7 +82,7 @@ func TestASplitReopensNothing(t *testing.T) {
 				expect(node)
 			}
 			// The owner's next change joins the sides, and it can open everything again.
-			for _, next := range []change{func(s *Spec) { s.Restart++ }, func(s *Spec) { *s = openSpec() }} {
+			for _, next := range []change{func(s *appspec.Spec) { s.Restart++ }, func(s *appspec.Spec) { *s = openSpec() }} {
 				next(&want)
 				w.keep(w.author("olga", nodes[0].OwnerStatements(pub("olga"))).Set(id, next))
 				applyAll(nodes[0], shuffled(t, w.raws))
@@ -90,8 +95,8 @@ func TestASplitReopensNothing(t *testing.T) {
 	}
 }
 
-func mustDocID(t interface{ Fatal(...any) }, id string) DocID {
-	doc, err := ParseDocID(id)
+func mustDocID(t interface{ Fatal(...any) }, id string) appspec.DocID {
+	doc, err := appspec.ParseDocID(id)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -111,9 +116,9 @@ func TestRivalsAreIndependentOfOrder(t *testing.T) {
 		for range rapid.IntRange(1, maxMarkRivals+1).Draw(t, "changes") {
 			known := w.raws[:rapid.IntRange(first, len(w.raws)).Draw(t, "known")]
 			from := rapid.IntRange(0, 40).Draw(t, "from")
-			w.keep(w.author("olga", known).Set(id, rapid.SampledFrom([]func(*Spec){
-				setPhase(PhaseStopped), setPhase(PhaseRunning), addDomain, setPorts("80/tcp"), setPorts("80/tcp public"), removeDelegates,
-				func(s *Spec) { s.SSHKeys = s.SSHKeys[:min(from, len(s.SSHKeys))] },
+			w.keep(w.author("olga", known).Set(id, rapid.SampledFrom([]func(*appspec.Spec){
+				setPhase(appspec.PhaseStopped), setPhase(appspec.PhaseRunning), addDomain, setPorts("80/tcp"), setPorts("80/tcp public"), removeDelegates,
+				func(s *appspec.Spec) { s.SSHKeys = s.SSHKeys[:min(from, len(s.SSHKeys))] },
 			}).Draw(t, "change")))
 		}
 		a, b := w.state(), w.state()
@@ -127,11 +132,11 @@ func TestRivalsAreIndependentOfOrder(t *testing.T) {
 
 func TestNodesAgreeOnTheRivalsOfTooManySides(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
-		w, spec, sides := newWorld(t), openSpec(), [][]func(*Spec){{addDomain}}
+		w, spec, sides := newWorld(t), openSpec(), [][]func(*appspec.Spec){{addDomain}}
 		w.admit("olga", stmt.RoleOwner)
 		for n := range maxMarkRivals + 2 {
 			spec.Expose = append(spec.Expose, fmt.Sprint(n+1, "/udp public"))
-			sides = append(sides, []func(*Spec){func(s *Spec) { s.Expose = slices.Delete(s.Expose, n+2, n+3) }})
+			sides = append(sides, []func(*appspec.Spec){func(s *appspec.Spec) { s.Expose = slices.Delete(s.Expose, n+2, n+3) }})
 		}
 		id := w.createSpec(w.author("olga", nil), spec)
 		nodes := splitAndHeal(t, w, id, sides)
@@ -145,17 +150,17 @@ func TestNodesAgreeOnTheRivalsOfTooManySides(t *testing.T) {
 
 func TestOneSideMayWithdrawAsManyOpeningsAsThereAreMarks(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
-		w, spec := newWorld(t), Spec{Name: "box"}
+		w, spec := newWorld(t), appspec.Spec{Name: "box"}
 		w.admit("olga", stmt.RoleOwner)
-		var closings []func(*Spec)
+		var closings []func(*appspec.Spec)
 		for n := range maxMarks {
 			spec.Expose = append(spec.Expose, fmt.Sprint(n+1, "/udp public"))
 			if n%8 == 0 {
-				closings = append(closings, func(s *Spec) { s.Expose = s.Expose[8:] })
+				closings = append(closings, func(s *appspec.Spec) { s.Expose = s.Expose[8:] })
 			}
 		}
-		for _, node := range splitAndHeal(t, w, w.createSpec(w.author("olga", nil), spec), [][]func(*Spec){closings, slices.Repeat([]func(*Spec){addDomain}, len(closings)+1)}) {
-			if s := node.View().InstancesOf(pub("olga"))[0]; len(s.Expose) != maxMarks || len(s.listOpenings()) != 1+len(s.Domains) {
+		for _, node := range splitAndHeal(t, w, w.createSpec(w.author("olga", nil), spec), [][]func(*appspec.Spec){closings, slices.Repeat([]func(*appspec.Spec){addDomain}, len(closings)+1)}) {
+			if s := node.View().InstancesOf(pub("olga"))[0]; len(s.Expose) != maxMarks || len(listOpenings(&s)) != 1+len(s.Domains) {
 				t.Fatalf("ports are public: %q", s.Expose)
 			}
 		}
@@ -163,7 +168,7 @@ func TestOneSideMayWithdrawAsManyOpeningsAsThereAreMarks(t *testing.T) {
 }
 
 func TestAStopThatHoldsIsNotReportedAsOmitted(t *testing.T) {
-	for want, change := range map[string]func(*Spec){"[]": setPhase(PhaseStopped), "[expose]": setPorts()} {
+	for want, change := range map[string]func(*appspec.Spec){"[]": setPhase(appspec.PhaseStopped), "[expose]": setPorts()} {
 		w, _, _ := splitOnce(t, change)
 		node, last := w.state(), len(w.raws)-1
 		node.queueOmissions = true
@@ -178,7 +183,7 @@ func TestAStopThatHoldsIsNotReportedAsOmitted(t *testing.T) {
 			if err != nil {
 				t.Fatal(err)
 			}
-			keys = append(keys, lists.Map(o.Ops, func(op Op) string { return op.Key })...)
+			keys = append(keys, lists.Map(o.Ops, func(op appspec.Op) string { return op.Key })...)
 		}
 		if fmt.Sprint(keys) != want {
 			t.Errorf("want %s, got %s", want, keys)
@@ -187,7 +192,7 @@ func TestAStopThatHoldsIsNotReportedAsOmitted(t *testing.T) {
 }
 
 // splitOnce returns a node that knows a change of openSpec, and a concurrent root that has beaten it.
-func splitOnce(t *testing.T, lost func(*Spec)) (w *world, node *State, id string) {
+func splitOnce(t *testing.T, lost func(*appspec.Spec)) (w *world, node *State, id string) {
 	w = newWorld(t)
 	w.admit("olga", stmt.RoleOwner)
 	olga := w.author("olga", nil)
@@ -208,8 +213,8 @@ func checkRivals(t *testing.T, node *State, raw []byte) error {
 }
 
 func TestAFallbackBringsNoOpeningBack(t *testing.T) {
-	ship := func(s *Spec) {
-		previous := s.clone()
+	ship := func(s *appspec.Spec) {
+		previous := s.Clone()
 		s.Restart++
 		if err := s.SetFallback(&previous, nil, time.Minute); err != nil {
 			t.Fatal(err)
@@ -230,26 +235,26 @@ func TestAFallbackBringsNoOpeningBack(t *testing.T) {
 }
 
 func TestADelegateCannotOverruleARival(t *testing.T) {
-	w, _, id := splitOnce(t, setPhase(PhaseStopped))
+	w, _, id := splitOnce(t, setPhase(appspec.PhaseStopped))
 	ci := w.delegate("ci", "olga", w.raws)
-	if _, err := ci.Set(id, setPhase(PhaseRunning)); !errors.Is(err, ErrNotOwner) {
+	if _, err := ci.Set(id, setPhase(appspec.PhaseRunning)); !errors.Is(err, ErrNotOwner) {
 		t.Errorf("a start without effect: %v", err)
 	}
-	w.keep(ci.Set(id, func(s *Spec) { s.Replicas = 2 }))
-	w.keep(w.author("olga", w.raws).Set(id, func(*Spec) {}))
-	w.keep(w.delegate("ci", "olga", w.raws).Set(id, setPhase(PhaseRunning)))
+	w.keep(ci.Set(id, func(s *appspec.Spec) { s.Replicas = 2 }))
+	w.keep(w.author("olga", w.raws).Set(id, func(*appspec.Spec) {}))
+	w.keep(w.delegate("ci", "olga", w.raws).Set(id, setPhase(appspec.PhaseRunning)))
 	w.keep(w.author("olga", w.raws).Set(id, addDomain))
-	if s, _ := w.merged().View().Instance(id); s.Phase != PhaseRunning || s.Replicas != 2 {
+	if s, _ := w.merged().View().Instance(id); s.Phase != appspec.PhaseRunning || s.Replicas != 2 {
 		t.Errorf("after the owner has joined the sides: %+v", s)
 	}
 }
 
 func TestAWithdrawnDelegateChangesNothing(t *testing.T) {
 	w, node, id := splitOnce(t, removeDelegates)
-	if _, err := w.delegate("ci", "olga", w.raws).Set(id, setPhase(PhaseStopped)); !errors.Is(err, stmt.ErrAuthority) {
+	if _, err := w.delegate("ci", "olga", w.raws).Set(id, setPhase(appspec.PhaseStopped)); !errors.Is(err, stmt.ErrAuthority) {
 		t.Errorf("its Author: %v", err)
 	}
-	unaware, err := w.delegate("ci", "olga", w.raws[:len(w.raws)-1]).Set(id, setPhase(PhaseStopped))
+	unaware, err := w.delegate("ci", "olga", w.raws[:len(w.raws)-1]).Set(id, setPhase(appspec.PhaseStopped))
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -259,7 +264,7 @@ func TestAWithdrawnDelegateChangesNothing(t *testing.T) {
 }
 
 func TestAClientRepeatsAChangeThatWouldOnlyBeARival(t *testing.T) {
-	for name, change := range map[string]func(*Spec){"a change": setPorts(), "a root": onHosts("b")} {
+	for name, change := range map[string]func(*appspec.Spec){"a change": setPorts(), "a root": onHosts("b")} {
 		t.Run(name, func(t *testing.T) {
 			w, all, _ := splitOnce(t, change)
 			last, node := len(w.raws)-1, w.state()
@@ -277,9 +282,9 @@ func TestAClientRepeatsAChangeThatWouldOnlyBeARival(t *testing.T) {
 func TestASplitKeepsAStricterGrant(t *testing.T) {
 	w, olga, id := confidentialWorld(t)
 	other := w.author("olga", w.raws)
-	w.keep(olga.Set(id, func(s *Spec) { s.Grant = new(*s.Grant); s.Grant.Chips = [][]byte{{7}} }))
+	w.keep(olga.Set(id, func(s *appspec.Spec) { s.Grant = new(*s.Grant); s.Grant.Chips = [][]byte{{7}} }))
 	for n := range uint64(2) {
-		w.keep(other.Set(id, func(s *Spec) { s.Grant = s.Grant.WithSlot(SlotGrant{Rewinds: n + 1}) }))
+		w.keep(other.Set(id, func(s *appspec.Spec) { s.Grant = s.Grant.WithSlot(appspec.SlotGrant{Rewinds: n + 1}) }))
 	}
 	if s, _ := w.merged().View().Instance(id); len(s.Grant.Chips) != 1 || s.Grant.Slot(0).Rewinds != 2 {
 		t.Errorf("a side has lost its change: %v", s.Grant)
@@ -288,22 +293,22 @@ func TestASplitKeepsAStricterGrant(t *testing.T) {
 
 func TestMarksTakeNoKeyFromAFullSpec(t *testing.T) {
 	w, olga, _ := confidentialWorld(t)
-	id := w.createSpec(olga, Spec{Name: "box"})
-	fill := func(keys int) func(*Spec) {
-		return func(s *Spec) {
+	id := w.createSpec(olga, appspec.Spec{Name: "box"})
+	fill := func(keys int) func(*appspec.Spec) {
+		return func(s *appspec.Spec) {
 			s.Env = map[string]string{}
 			for n := range keys - 2 { // beside the name and the generation
 				s.Env[fmt.Sprint("V", n)] = "1"
 			}
 		}
 	}
-	for _, change := range []func(*Spec){setPhase(PhaseStopped), fill(MaxOps - 1), addNoKey, setPhase(PhaseRunning), fill(MaxOps), addNoKey} {
+	for _, change := range []func(*appspec.Spec){setPhase(appspec.PhaseStopped), fill(MaxOps - 1), addNoKey, setPhase(appspec.PhaseRunning), fill(MaxOps), addNoKey} {
 		w.keep(olga.Set(id, change))
 	}
-	if s, _ := w.merged().View().Instance(id); s.Phase != PhaseRunning || len(s.Env) != MaxOps-2 {
+	if s, _ := w.merged().View().Instance(id); s.Phase != appspec.PhaseRunning || len(s.Env) != MaxOps-2 {
 		t.Errorf("got %+v", s)
 	}
 }
 
 // addNoKey is a change that needs a root.
-func addNoKey(s *Spec) { s.Delegates = append(s.Delegates, pub(fmt.Sprint(len(s.Delegates)))) }
+func addNoKey(s *appspec.Spec) { s.Delegates = append(s.Delegates, pub(fmt.Sprint(len(s.Delegates)))) }

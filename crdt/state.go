@@ -8,6 +8,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/internal/fence"
 )
@@ -27,12 +28,12 @@ type State struct {
 	ids       idSet // of every stored statement
 	members   memberState
 	owners    map[stmt.Key]*ownerState
-	docs      overlayMap[DocID, *document]
-	docsOf    map[stmt.Key]map[DocID]struct{}
-	secrets   map[DocID]map[string]*secretReg // by instance and name; only of stored documents
+	docs      overlayMap[appspec.DocID, *document]
+	docsOf    map[stmt.Key]map[appspec.DocID]struct{}
+	secrets   map[appspec.DocID]map[string]*secretReg // by instance and name; only of stored documents
 	nodes     overlayMap[stmt.Key, *nodeReg]
 	byNode    overlayMap[stmt.Key, claimList]
-	byDoc     overlayMap[DocID, claimList]
+	byDoc     overlayMap[appspec.DocID, claimList]
 	bases     map[baseKey]*baseReg
 	baseNames map[stmt.Key][]string // by publisher; the slices are copied on write
 	spent     map[stmt.Key]uint64   // by member with a budget: an upper bound of its usage
@@ -55,14 +56,14 @@ type State struct {
 	idxChanges uint64
 
 	isLocal  bool
-	now      int64                 // see Local.SetTime
-	expiring map[DocID]fence.Fence // those with a lifetime; nil unless the state is a Local
+	now      int64                         // see Local.SetTime
+	expiring map[appspec.DocID]fence.Fence // those with a lifetime; nil unless the state is a Local
 
 	view          *View
 	insts         shards[string, *instView]
 	nodeViews     shards[stmt.Key, *nodeView]
 	deleted       shards[stmt.Key, deletions] // by owner, for the View
-	dirtyInst     map[DocID]struct{}
+	dirtyInst     map[appspec.DocID]struct{}
 	dirtyNode     map[stmt.Key]struct{}
 	vouchers      shards[stmt.Key, voucher]
 	dirtyVouchers map[stmt.Key]struct{}
@@ -87,8 +88,6 @@ var (
 	ErrStale = errors.New("crdt: stale statement")
 	// ErrQuota means that the author has exceeded one of the Max limits.
 	ErrQuota = errors.New("crdt: author is over its quota")
-	// ErrInvalid means that the statement is validly signed but breaks the rules of its kind.
-	ErrInvalid = errors.New("crdt: invalid statement")
 	// ErrFrozen means that an equivocation froze the document. The owner must publish a higher
 	// epoch.
 	ErrFrozen = errors.New("crdt: document frozen by equivocation")
@@ -108,7 +107,7 @@ func Transient(err error) bool {
 // IsBenign reports whether an error in a peer's statement can occur between honest replicas, which
 // may have different statements or run different versions.
 func IsBenign(err error) bool {
-	errs := []error{ErrStale, ErrNotMember, ErrPending, ErrQuota, ErrFrozen, ErrInvalid, stmt.ErrExpired, stmt.ErrAuthority}
+	errs := []error{ErrStale, ErrNotMember, ErrPending, ErrQuota, ErrFrozen, stmt.ErrInvalid, stmt.ErrExpired, stmt.ErrAuthority}
 	return slices.ContainsFunc(errs, func(e error) bool { return errors.Is(err, e) })
 }
 
@@ -118,11 +117,11 @@ func NewState(network stmt.NetworkID, root stmt.Key, engine SpecEngine) *State {
 	s := &State{
 		network: network, root: root, engine: engine, limits: defaultLimits,
 		ids:    idSet{overlayMap: newOverlayMap[stmt.ID, struct{}]()},
-		owners: map[stmt.Key]*ownerState{}, docs: newOverlayMap[DocID, *document](), docsOf: map[stmt.Key]map[DocID]struct{}{},
-		secrets: map[DocID]map[string]*secretReg{},
+		owners: map[stmt.Key]*ownerState{}, docs: newOverlayMap[appspec.DocID, *document](), docsOf: map[stmt.Key]map[appspec.DocID]struct{}{},
+		secrets: map[appspec.DocID]map[string]*secretReg{},
 		nodes:   newOverlayMap[stmt.Key, *nodeReg](),
-		byNode:  newOverlayMap[stmt.Key, claimList](), byDoc: newOverlayMap[DocID, claimList](),
-		bases: map[baseKey]*baseReg{}, forgotten: map[stmt.Key]*forgottenNode{}, dirtyInst: map[DocID]struct{}{}, dirtyNode: map[stmt.Key]struct{}{},
+		byNode:  newOverlayMap[stmt.Key, claimList](), byDoc: newOverlayMap[appspec.DocID, claimList](),
+		bases: map[baseKey]*baseReg{}, forgotten: map[stmt.Key]*forgottenNode{}, dirtyInst: map[appspec.DocID]struct{}{}, dirtyNode: map[stmt.Key]struct{}{},
 		baseNames: map[stmt.Key][]string{}, spent: map[stmt.Key]uint64{},
 		provenConflicts: map[conflictKey]bool{}, dirtyVouchers: map[stmt.Key]struct{}{},
 		pending: newPending(), dirty: true,
@@ -192,7 +191,7 @@ func (s *State) Pending() int { return s.pending.order.Len() }
 // nothing. read is the decoded body, or nil.
 func (s *State) precheck(st *stmt.Statement, read *Decoded) error {
 	if len(st.Deps) > 0 && st.Kind != stmt.KindSpec || len(st.Via) > 0 && st.Kind != stmt.KindMember {
-		return fmt.Errorf("%w: %s statement with dependencies or a delegation", ErrInvalid, st.Kind)
+		return fmt.Errorf("%w: %s statement with dependencies or a delegation", stmt.ErrInvalid, st.Kind)
 	}
 	r := recOf(st)
 	switch st.Kind {
@@ -226,7 +225,7 @@ func (s *State) precheck(st *stmt.Statement, read *Decoded) error {
 		return s.precheckSecret(st)
 	case stmt.KindMember, stmt.KindOwner, stmt.KindBase, stmt.KindVouch, stmt.KindPublish, stmt.KindRecord, stmt.KindSealed:
 	default:
-		return fmt.Errorf("%w: %q is not a kind of state", ErrInvalid, st.Kind)
+		return fmt.Errorf("%w: %q is not a kind of state", stmt.ErrInvalid, st.Kind)
 	}
 	return nil
 }
@@ -301,7 +300,7 @@ var mergeRules = map[stmt.Kind]func(*State, *stmt.Statement, *Decoded) (changed 
 func (s *State) mergeByKind(st *stmt.Statement, read *Decoded) (changed bool, err error) {
 	merge, known := mergeRules[st.Kind]
 	if !known {
-		return false, fmt.Errorf("%w: %q is not a kind of state", ErrInvalid, st.Kind)
+		return false, fmt.Errorf("%w: %q is not a kind of state", stmt.ErrInvalid, st.Kind)
 	}
 	// A delegate may sign a spec or a record, so their rules check the role of the owner in the body.
 	if st.Kind != stmt.KindSpec && st.Kind != stmt.KindRecord {

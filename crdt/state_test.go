@@ -9,6 +9,7 @@ import (
 
 	"pgregory.net/rapid"
 
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/stmt"
 )
 
@@ -59,11 +60,11 @@ func TestDeletedStaysDeleted(t *testing.T) {
 	w := newWorld(t)
 	w.admit("olga", stmt.RoleOwner)
 	a := w.author("olga", nil)
-	id, created, err := a.Create(Spec{Name: "hello", Replicas: 1})
+	id, created, err := a.Create(appspec.Spec{Name: "hello", Replicas: 1})
 	if err != nil {
 		t.Fatal(err)
 	}
-	set, err := a.Set(id, func(s *Spec) { s.Replicas = 2 })
+	set, err := a.Set(id, func(s *appspec.Spec) { s.Replicas = 2 })
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -97,7 +98,7 @@ func TestOnlyTheAuthorCounts(t *testing.T) {
 	w.admit("olga", stmt.RoleOwner)
 	w.admit("n1", stmt.RoleNode)
 	olga := w.author("olga", nil)
-	id, raws, err := olga.Create(Spec{Name: "hello"})
+	id, raws, err := olga.Create(appspec.Spec{Name: "hello"})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -268,7 +269,7 @@ func TestMembership(t *testing.T) {
 	t.Run("operators allow-list", func(t *testing.T) {
 		s := w.state()
 		applyAll(s, [][]byte{w.member(stmt.MemberBody{Key: pub("n2"), Role: stmt.RoleNode, Operator: pub("op")}), w.admit("n3", stmt.RoleNode)})
-		spec := &Spec{Operators: []stmt.Key{pub("op")}}
+		spec := &appspec.Spec{Operators: []stmt.Key{pub("op")}}
 		if v := s.View(); !v.MayRun(spec, pub("n2")) || v.MayRun(spec, pub("n3")) {
 			t.Fatal("MayRun does not follow the spec's operators list")
 		}
@@ -281,7 +282,7 @@ func TestEquivocationFreezes(t *testing.T) {
 	w := newWorld(t)
 	w.admit("olga", stmt.RoleOwner)
 	a := w.author("olga", nil)
-	id, created, err := a.Create(Spec{Name: "hello", Replicas: 1})
+	id, created, err := a.Create(appspec.Spec{Name: "hello", Replicas: 1})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -294,7 +295,7 @@ func TestEquivocationFreezes(t *testing.T) {
 		b.Now = a.Now
 		var out [][]byte
 		for i := range 2 {
-			raws, err := b.Set(id, func(s *Spec) { s.Replicas = replicas + i })
+			raws, err := b.Set(id, func(s *appspec.Spec) { s.Replicas = replicas + i })
 			if err != nil {
 				t.Fatal(err)
 			}
@@ -303,7 +304,7 @@ func TestEquivocationFreezes(t *testing.T) {
 		return out
 	}
 	one, two := twin(5), twin(7)
-	honest, err := a.Set(id, func(s *Spec) { s.Region = "eu" })
+	honest, err := a.Set(id, func(s *appspec.Spec) { s.Region = "eu" })
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -326,7 +327,7 @@ func TestEquivocationFreezes(t *testing.T) {
 				t.Fatal("digests of two frozen replicas differ")
 			}
 			fix := w.author("olga", s.OwnerStatements(pub("olga")))
-			raws, err := fix.Set(id, func(s *Spec) { s.Replicas = 3 })
+			raws, err := fix.Set(id, func(s *appspec.Spec) { s.Replicas = 3 })
 			if err != nil {
 				t.Fatalf("re-root: %v", err)
 			}
@@ -343,14 +344,14 @@ func TestReroot(t *testing.T) {
 	w := newWorld(t)
 	w.admit("olga", stmt.RoleOwner)
 	a := w.author("olga", nil)
-	id, raws, err := a.Create(Spec{Name: "hello", Env: map[string]string{"A": "1", "B": "2"}})
+	id, raws, err := a.Create(appspec.Spec{Name: "hello", Env: map[string]string{"A": "1", "B": "2"}})
 	if err != nil {
 		t.Fatal(err)
 	}
 	s := w.state()
 	applyAll(s, append(w.raws, raws...))
 	for i := range 300 {
-		raws, err := a.Set(id, func(s *Spec) {
+		raws, err := a.Set(id, func(s *appspec.Spec) {
 			s.Restart = uint64(i + 1)
 			delete(s.Env, "B")
 		})
@@ -374,7 +375,7 @@ func TestBurstIsReRooted(t *testing.T) {
 	w := newWorld(t)
 	w.admit("olga", stmt.RoleOwner)
 	a := w.author("olga", nil)
-	id, raws, err := a.Create(Spec{Name: "hello"})
+	id, raws, err := a.Create(appspec.Spec{Name: "hello"})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -387,7 +388,7 @@ func TestBurstIsReRooted(t *testing.T) {
 		if i == 90 {
 			behind = w.author("olga", s.OwnerStatements(pub("olga")))
 		}
-		raws, err := a.Set(id, func(s *Spec) { s.Restart = uint64(i + 1) })
+		raws, err := a.Set(id, func(s *appspec.Spec) { s.Restart = uint64(i + 1) })
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -403,7 +404,7 @@ func TestBurstIsReRooted(t *testing.T) {
 	// The first statement after another device's change is a change again, because that device may
 	// still be working.
 	next := w.author("olga", s.OwnerStatements(pub("olga")))
-	if raws, err = next.Set(id, func(s *Spec) { s.Region = "eu" }); err != nil {
+	if raws, err = next.Set(id, func(s *appspec.Spec) { s.Region = "eu" }); err != nil {
 		t.Fatal(err)
 	}
 	applyAll(s, raws)
@@ -411,7 +412,7 @@ func TestBurstIsReRooted(t *testing.T) {
 		t.Errorf("%d statements are stored after a change by another device, want 2", n)
 	}
 	// A change on an epoch that the burst has ended is reported.
-	if raws, err = behind.Set(id, func(s *Spec) { s.Replicas = 7 }); err != nil {
+	if raws, err = behind.Set(id, func(s *appspec.Spec) { s.Replicas = 7 }); err != nil {
 		t.Fatal(err)
 	}
 	if _, err := s.Apply(raws[0], testNow); !errors.Is(err, ErrStale) {
@@ -425,9 +426,9 @@ func TestBurstIsReRooted(t *testing.T) {
 func mustDoc(t interface {
 	Helper()
 	Fatal(...any)
-}, id string) DocID {
+}, id string) appspec.DocID {
 	t.Helper()
-	d, err := ParseDocID(id)
+	d, err := appspec.ParseDocID(id)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -440,11 +441,11 @@ func TestUnknownKeys(t *testing.T) {
 	w.admit("olga", stmt.RoleOwner)
 	a := w.author("olga", nil)
 	critical, _ := stmt.Marshal([]string{"tpm", "name"})
-	id, raws, err := a.Create(Spec{Name: "hello", Unknown: map[string][]byte{"tpm": {0xf5}, keyCritical: critical}})
+	id, raws, err := a.Create(appspec.Spec{Name: "hello", Unknown: map[string][]byte{"tpm": {0xf5}, "critical": critical}})
 	if err != nil {
 		t.Fatal(err)
 	}
-	more, err := a.Set(id, func(s *Spec) { s.Replicas = 3 })
+	more, err := a.Set(id, func(s *appspec.Spec) { s.Replicas = 3 })
 	if err != nil {
 		t.Fatal(err)
 	}

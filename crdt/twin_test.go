@@ -4,6 +4,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/stmt"
 )
 
@@ -21,7 +22,7 @@ func TestClaimsOfAnEarlierBootHaveEnded(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	claim := Claim{Instance: InstanceID(pub("o1"), pub("o1"), 1).String(), Owner: pub("o1"), Phase: ClaimRunning, Ready: true, StartedAt: 1}
+	claim := Claim{Instance: appspec.InstanceID(pub("o1"), pub("o1"), 1).String(), Owner: pub("o1"), Phase: ClaimRunning, Ready: true, StartedAt: 1}
 	claims := func(r *keyRun, startedAt int64) {
 		claim.StartedAt = startedAt
 		r.say(r.regs.Claims(r.state, []Claim{claim}))

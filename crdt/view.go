@@ -8,6 +8,7 @@ import (
 	"strings"
 	"sync"
 
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/internal/lists"
 )
@@ -34,7 +35,7 @@ type View struct {
 	removedCopies []stmt.NodeCopies // by Node
 
 	sorted sync.Once
-	specs  []Spec // by ID; filled by sorted
+	specs  []appspec.Spec // by ID; filled by sorted
 	listed *nodeList
 }
 
@@ -63,10 +64,10 @@ func (l *nodeList) sortedNodes() []Node {
 
 // instView is a View's entry for one instance, or for the claims on an unknown one.
 type instView struct {
-	spec    *Spec    // nil until the instance is listed and its root has arrived
-	claims  []Claim  // by (Slot, Node); members only
-	copies  []Claim  // see View.Copies; none without spec
-	secrets []Secret // by Name; none without spec
+	spec    *appspec.Spec // nil until the instance is listed and its root has arrived
+	claims  []Claim       // by (Slot, Node); members only
+	copies  []Claim       // see View.Copies; none without spec
+	secrets []Secret      // by Name; none without spec
 
 	formerSecrets []Secret // see View.FormerSecrets
 }
@@ -103,15 +104,15 @@ func (v *View) Root() stmt.Key { return v.root }
 func (v *View) Version() uint64 { return v.version }
 
 // Instances returns every live instance, sorted by ID.
-func (v *View) Instances() []Spec {
+func (v *View) Instances() []appspec.Spec {
 	v.sorted.Do(func() {
-		var order []*Spec // a Spec is large: sort pointers, and copy each Spec once
+		var order []*appspec.Spec // a Spec is large: sort pointers, and copy each Spec once
 		for _, iv := range v.insts.all() {
 			if iv.spec != nil {
 				order = append(order, iv.spec)
 			}
 		}
-		slices.SortFunc(order, func(a, b *Spec) int { return strings.Compare(a.ID, b.ID) })
+		slices.SortFunc(order, func(a, b *appspec.Spec) int { return strings.Compare(a.ID, b.ID) })
 		v.specs = slices.Grow(v.specs, len(order))
 		for _, spec := range order {
 			v.specs = append(v.specs, *spec)
@@ -121,17 +122,17 @@ func (v *View) Instances() []Spec {
 }
 
 // Instance returns the live instance with this ID.
-func (v *View) Instance(id string) (Spec, bool) {
+func (v *View) Instance(id string) (appspec.Spec, bool) {
 	iv, ok := v.insts.get(id)
 	if !ok || iv.spec == nil {
-		return Spec{}, false
+		return appspec.Spec{}, false
 	}
 	return *iv.spec, true
 }
 
 // InstancesOf returns owner's live instances, sorted by ID. The caller owns the slice.
-func (v *View) InstancesOf(owner stmt.Key) []Spec {
-	return lists.Filter(v.Instances(), func(s Spec) bool { return s.Owner == owner })
+func (v *View) InstancesOf(owner stmt.Key) []appspec.Spec {
+	return lists.Filter(v.Instances(), func(s appspec.Spec) bool { return s.Owner == owner })
 }
 
 // Claims returns the claims on instance id, sorted by (Slot, Node). It includes only member nodes

@@ -3,6 +3,7 @@ package crdt
 import (
 	"slices"
 
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/internal/lists"
 )
@@ -76,7 +77,7 @@ func (s *State) buildNode(key stmt.Key) {
 	s.nodeViews.set(key, nv)
 }
 
-func (s *State) buildInst(id DocID) {
+func (s *State) buildInst(id appspec.DocID) {
 	iv := &instView{}
 	if d := s.docs.get(id); d != nil {
 		if s.liveDoc(id) != nil {
@@ -109,7 +110,7 @@ func (s *State) buildInst(id DocID) {
 // setClaims decodes the claims that count for the instance. The list has no spare
 // capacity, because a Claim is large and a View keeps all of them.
 func (iv *instView) setClaims(held claimList) {
-	live := make(claimList, 0, MaxReplicas) // on the stack
+	live := make(claimList, 0, appspec.MaxReplicas) // on the stack
 	for _, c := range held {
 		if !c.gone && (iv.spec == nil || iv.spec.Owner == c.key.owner) {
 			live = append(live, c)
@@ -137,7 +138,7 @@ func (iv *instView) shareInstanceID(c Claim) Claim {
 }
 
 // liveDoc returns the document of a live instance, or nil.
-func (s *State) liveDoc(id DocID) *document {
+func (s *State) liveDoc(id appspec.DocID) *document {
 	d := s.docs.get(id)
 	if d == nil || s.members.isEnded(d.owner) {
 		return nil
@@ -150,15 +151,15 @@ func (s *State) liveDoc(id DocID) *document {
 
 // buildSpec returns nil if the engine cannot read the document. That is a local fault, and must not
 // affect other instances.
-func (s *State) buildSpec(d *document) *Spec {
+func (s *State) buildSpec(d *document) *appspec.Spec {
 	spec := d.decodedRoot // buildInst then clears it, because the View owns it
 	if spec == nil || len(d.order) > 1 || len(d.rivals) > 0 {
 		vals, err := s.effectiveValues(d)
 		if err != nil {
 			return nil
 		}
-		spec = &Spec{}
-		spec.setValues(vals)
+		spec = &appspec.Spec{}
+		spec.SetValues(vals)
 	}
 	if d.mergeFallback(d.fillMetadata(spec)) != nil {
 		return nil
@@ -167,7 +168,7 @@ func (s *State) buildSpec(d *document) *Spec {
 }
 
 // fillMetadata sets the fields of spec that are not values of the document.
-func (d *document) fillMetadata(spec *Spec) *Spec {
+func (d *document) fillMetadata(spec *appspec.Spec) *appspec.Spec {
 	spec.ID, spec.Owner, spec.Frozen, spec.Epoch, spec.Delegates = d.text, d.owner, d.proof != nil, d.epoch, d.listDelegates()
 	spec.Generation += uint64(len(d.order) - 1)
 	spec.ChangedBy, spec.Turns = d.order[len(d.order)-1].author, d.sumTurns()

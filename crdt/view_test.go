@@ -8,6 +8,7 @@ import (
 
 	"pgregory.net/rapid"
 
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/stmt"
 )
 
@@ -63,13 +64,13 @@ func TestViewsReportDeletions(t *testing.T) {
 			now := told{view: s.View()}
 			for i := range now.dead {
 				o := s.owners[pub("olga")]
-				now.dead[i] = o != nil && o.dead[DocID{byte(i)}]
+				now.dead[i] = o != nil && o.dead[appspec.DocID{byte(i)}]
 			}
 			all = append(all, now)
 		}
 		for n, was := range all {
 			for i, dead := range was.dead {
-				id := DocID{byte(i)}.String()
+				id := appspec.DocID{byte(i)}.String()
 				if got := was.view.Deleted(pub("olga"), id); got != dead {
 					t.Fatalf("view %d: Deleted(%s) = %v, want %v", n, id, got, dead)
 				}

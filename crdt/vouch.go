@@ -6,6 +6,7 @@ import (
 	"maps"
 	"slices"
 
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/stmt"
 )
 
@@ -17,83 +18,47 @@ const (
 	MaxVouchInstances = 256
 )
 
-// Vouch is a key's statement that a node may run the instances that name this key as a host. It counts
-// until its author withdraws it: an expiry would stop apps because somebody was on holiday.
-type Vouch struct {
-	Node stmt.Key `cbor:"node"`
-	// CPUs and Memory are the most that count of what the node offers. Zero means no limit.
-	CPUs   int    `cbor:"cpus,omitempty"`
-	Memory uint64 `cbor:"mem,omitempty"`
-	// Region and Domain, the failure domain, replace what the node says, even if they are empty.
-	Region string `cbor:"region,omitempty"`
-	Domain string `cbor:"domain,omitempty"`
-
-	// Withdrawn ends the vouch. Had then lists, ascending, the instances whose data the node had at that
-	// time. Their replicas do not start empty on another node; see View.Stranded.
-	Withdrawn bool    `cbor:"gone,omitempty"`
-	Had       []DocID `cbor:"had,omitempty"`
-
-	// Seq orders the vouches of one key for one node. It is in the envelope.
-	Seq uint64 `cbor:"-"`
-}
-
-// Vouches are all vouches of one key. A View never modifies them.
-type Vouches struct {
-	By   stmt.Key
-	List []Vouch // sorted by node
-	Sum  stmt.ID // differs whenever List does
-}
-
-// For returns the vouch for a node, which may be withdrawn.
-func (l Vouches) For(node stmt.Key) (Vouch, bool) {
-	i, ok := slices.BinarySearchFunc(l.List, node, func(v Vouch, k stmt.Key) int { return v.Node.Compare(k) })
-	if !ok {
-		return Vouch{}, false
-	}
-	return l.List[i], true
-}
-
-func (v Vouch) validate() error {
+func validateVouch(v appspec.Vouch) error {
 	switch {
 	case v.Node.IsZero() || v.CPUs < 0:
-		return fmt.Errorf("%w: a vouch without a node, or with %d CPUs", ErrInvalid, v.CPUs)
-	case !isValidWord(v.Region) || !isValidWord(v.Domain):
-		return fmt.Errorf("%w: a region or failure domain of more than %d bytes", ErrInvalid, MaxWord)
+		return fmt.Errorf("%w: a vouch without a node, or with %d CPUs", stmt.ErrInvalid, v.CPUs)
+	case !appspec.IsValidWord(v.Region) || !appspec.IsValidWord(v.Domain):
+		return fmt.Errorf("%w: a region or failure domain of more than %d bytes", stmt.ErrInvalid, appspec.MaxWord)
 	case len(v.Had) > MaxVouchInstances || len(v.Had) > 0 && !v.Withdrawn || !slices.IsSortedFunc(v.Had, compareDocs):
-		return fmt.Errorf("%w: the %d instances of a vouch", ErrInvalid, len(v.Had))
+		return fmt.Errorf("%w: the %d instances of a vouch", stmt.ErrInvalid, len(v.Had))
 	}
 	return nil
 }
 
 // SignVouch signs v. It replaces key's vouch for that node if v.Seq is higher. Errors wrap ErrInvalid.
-func SignVouch(key ed25519.PrivateKey, network stmt.NetworkID, v Vouch) ([]byte, error) {
+func SignVouch(key ed25519.PrivateKey, network stmt.NetworkID, v appspec.Vouch) ([]byte, error) {
 	v.Had = slices.SortedFunc(slices.Values(v.Had), compareDocs)
-	if err := v.validate(); err != nil {
+	if err := validateVouch(v); err != nil {
 		return nil, err
 	}
 	return stmt.SignBody(key, stmt.Statement{Kind: stmt.KindVouch, Network: network, Epoch: 1, Seq: v.Seq}, v)
 }
 
-func decodeVouch(st *stmt.Statement) (*Vouch, error) {
-	v, err := unmarshalBody[Vouch](st)
+func decodeVouch(st *stmt.Statement) (*appspec.Vouch, error) {
+	v, err := unmarshalBody[appspec.Vouch](st)
 	if err != nil {
 		return nil, err
 	}
 	v.Seq = st.Seq
-	return v, v.validate()
+	return v, validateVouch(*v)
 }
 
 // voucher has the vouches of one key. It is replaced, never modified, so Views and forks share it.
 type voucher struct {
-	Vouches
+	appspec.Vouches
 	recs []rec // in the order of List
 }
 
 func (s *State) applyVouch(st *stmt.Statement, read *Decoded) (bool, error) {
 	v := *read.vouch
 	old, _ := s.vouchers.get(st.Author)
-	next, r := voucher{Vouches{By: st.Author, List: slices.Clone(old.List)}, slices.Clone(old.recs)}, recOf(st)
-	at, known := slices.BinarySearchFunc(next.List, v, func(a, b Vouch) int { return a.Node.Compare(b.Node) })
+	next, r := voucher{appspec.Vouches{By: st.Author, List: slices.Clone(old.List)}, slices.Clone(old.recs)}, recOf(st)
+	at, known := slices.BinarySearchFunc(next.List, v, func(a, b appspec.Vouch) int { return a.Node.Compare(b.Node) })
 	switch {
 	case known && !r.supersedes(next.recs[at]):
 		return false, fmt.Errorf("%w: vouch of %s for %s", ErrStale, st.Author, v.Node)
@@ -135,7 +100,7 @@ func (s *State) removeVouches(by stmt.Key) (raws [][]byte) {
 		raws = append(raws, r.raw)
 	}
 	if has {
-		s.setVoucher(voucher{Vouches: Vouches{By: by}})
+		s.setVoucher(voucher{Vouches: appspec.Vouches{By: by}})
 	}
 	return raws
 }
@@ -147,7 +112,7 @@ func (s *State) markVouchedInstances() {
 	}
 	isDirty := func(k stmt.Key) bool { _, is := s.dirtyVouchers[k]; return is }
 	for id, d := range s.docs.all() { // any order: a set
-		if iv, _ := s.insts.get(d.text); iv != nil && iv.spec != nil && slices.ContainsFunc(iv.spec.vouchers(), isDirty) {
+		if iv, _ := s.insts.get(d.text); iv != nil && iv.spec != nil && slices.ContainsFunc(iv.spec.Vouchers(), isDirty) {
 			s.dirtyInst[id] = struct{}{}
 		}
 	}
@@ -155,8 +120,8 @@ func (s *State) markVouchedInstances() {
 }
 
 // vouchesFor returns the value of Spec.Vouches.
-func (s *State) vouchesFor(spec *Spec) (out []Vouches) {
-	for _, k := range spec.vouchers() {
+func (s *State) vouchesFor(spec *appspec.Spec) (out []appspec.Vouches) {
+	for _, k := range spec.Vouchers() {
 		if v, has := s.vouchers.get(k); has {
 			out = append(out, v.Vouches)
 		}
@@ -174,7 +139,7 @@ func (s *State) indexVouches(x *indexer) {
 
 // vouchStatements returns the vouches for nodes by the keys that the given instances name, and the
 // keys that signed them.
-func (s *State) vouchStatements(instances []DocID, nodes []stmt.Key) (raws [][]byte, signers []stmt.Key) {
+func (s *State) vouchStatements(instances []appspec.DocID, nodes []stmt.Key) (raws [][]byte, signers []stmt.Key) {
 	view, named := s.View(), map[stmt.Key]bool{}
 	for _, id := range instances {
 		spec, _ := view.Instance(id.String())
@@ -198,17 +163,17 @@ func (s *State) vouchStatements(instances []DocID, nodes []stmt.Key) (raws [][]b
 }
 
 // VouchesBy returns the vouches that a key has signed.
-func (v *View) VouchesBy(key stmt.Key) Vouches {
+func (v *View) VouchesBy(key stmt.Key) appspec.Vouches {
 	list, _ := v.vouchers.get(key)
 	return list.Vouches
 }
 
 // Vouchers returns the vouches of all keys, sorted by key. The caller owns the slice.
-func (v *View) Vouchers() (out []Vouches) {
+func (v *View) Vouchers() (out []appspec.Vouches) {
 	for _, list := range v.vouchers.all() {
 		out = append(out, list.Vouches)
 	}
-	slices.SortFunc(out, func(a, b Vouches) int { return a.By.Compare(b.By) })
+	slices.SortFunc(out, func(a, b appspec.Vouches) int { return a.By.Compare(b.By) })
 	return out
 }
 

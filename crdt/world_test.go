@@ -16,6 +16,7 @@ import (
 
 	"pgregory.net/rapid"
 
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/internal/fence"
 	"github.com/formthefog/formation/internal/testing/testtier"
@@ -234,12 +235,12 @@ func history(t *rapid.T, withdraw bool) *world {
 				change = func() ([][]byte, error) { return a.RemoveDevice(d.Key) }
 			}
 			raws, err := change()
-			if err != nil && !errors.Is(err, ErrNotOwner) && !errors.Is(err, ErrNotFound) && !errors.Is(err, ErrInvalid) {
+			if err != nil && !errors.Is(err, ErrNotOwner) && !errors.Is(err, ErrNotFound) && !errors.Is(err, stmt.ErrInvalid) {
 				t.Fatalf("device: %v", err)
 			}
 			w.raws = append(w.raws, raws...)
 		case 0, 1:
-			id, raws, err := a.Create(Spec{Name: fmt.Sprintf("app-%d", len(ids)), Replicas: 2, Delegates: []stmt.Key{pub("dee")}})
+			id, raws, err := a.Create(appspec.Spec{Name: fmt.Sprintf("app-%d", len(ids)), Replicas: 2, Delegates: []stmt.Key{pub("dee")}})
 			if dev == 2 && errors.Is(err, ErrNotOwner) {
 				continue
 			}
@@ -255,7 +256,7 @@ func history(t *rapid.T, withdraw bool) *world {
 			id := mine[rapid.IntRange(0, len(mine)-1).Draw(t, "instance")].ID
 			n := rapid.IntRange(0, 5).Draw(t, "n")
 			limits := rapid.SampledFrom([]fence.Fence{{}, fence.Closed, {Egress: "a.test"}, {Isolated: true, Expires: 1 << 36}}).Draw(t, "fence")
-			raws, err := a.Set(id, func(s *Spec) {
+			raws, err := a.Set(id, func(s *appspec.Spec) {
 				s.Replicas = n
 				if n < 3 && dev < 2 {
 					s.SetFence(limits)
@@ -370,7 +371,7 @@ func diffIndex(a, b *State) string {
 
 // create creates an instance of owner and returns its statements.
 func (w *world) create(owner string) (id string, raws [][]byte, err error) {
-	id, raws, err = w.author(owner, nil).Create(Spec{Name: "app", Replicas: 1})
+	id, raws, err = w.author(owner, nil).Create(appspec.Spec{Name: "app", Replicas: 1})
 	w.raws = append(w.raws, raws...)
 	return id, raws, err
 }

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/sim/des"
@@ -163,14 +164,14 @@ func shipInstance(r *run, s scenario.Step, rng *rand.Rand) {
 	if !ok || !r.Up(i) {
 		return
 	}
-	spec := crdt.Spec{
+	spec := appspec.Spec{
 		Name: cmp.Or(s.Name, fmt.Sprint("new-", s.N)), Pack: des.PackName(10_000 + s.N), Replicas: cmp.Or(s.Replicas, 1+rng.IntN(3)),
 		Partition: s.Partition,
 	}
 	if s.Operators != "" && r.res.mutant != OpenToAll {
 		spec.Operators = r.trustedKeys()
 	}
-	if s.Partition == crdt.PartitionStopMinority || s.Partition == crdt.PartitionFence {
+	if s.Partition == appspec.PartitionStopMinority || s.Partition == appspec.PartitionFence {
 		for _, v := range rng.Perm(r.Nodes())[:min(r.Nodes(), cmp.Or(r.plan.Workload.Voters, 3))] {
 			spec.Voters = append(spec.Voters, r.Key(v))
 		}
@@ -187,7 +188,7 @@ func shipInstance(r *run, s scenario.Step, rng *rand.Rand) {
 
 func (r *run) trustedKeys() (out []stmt.Key) {
 	for i := range r.Nodes() {
-		if !slices.Contains(r.plan.Liars, i) && len(out) < crdt.MaxHosts {
+		if !slices.Contains(r.plan.Liars, i) && len(out) < appspec.MaxHosts {
 			out = append(out, r.Key(i))
 		}
 	}
@@ -195,7 +196,7 @@ func (r *run) trustedKeys() (out []stmt.Key) {
 }
 
 func restartInstance(r *run, s scenario.Step, rng *rand.Rand) {
-	r.atInstance(s, rng, func(spec *crdt.Spec) { spec.Restart++ })
+	r.atInstance(s, rng, func(spec *appspec.Spec) { spec.Restart++ })
 }
 
 func extendInstance(r *run, s scenario.Step, rng *rand.Rand) {
@@ -207,10 +208,10 @@ func extendInstance(r *run, s scenario.Step, rng *rand.Rand) {
 
 func scaleInstance(r *run, s scenario.Step, rng *rand.Rand) {
 	n := cmp.Or(s.Replicas, 1+rng.IntN(3))
-	r.atInstance(s, rng, func(spec *crdt.Spec) { spec.Replicas = n })
+	r.atInstance(s, rng, func(spec *appspec.Spec) { spec.Replicas = n })
 }
 
-func (r *run) atInstance(s scenario.Step, rng *rand.Rand, do func(*crdt.Spec)) {
+func (r *run) atInstance(s scenario.Step, rng *rand.Rand, do func(*appspec.Spec)) {
 	i, up := r.pickNode(s, rng)
 	if spec, ok := r.pickInstance(s, rng); ok && up && r.Up(i) {
 		r.Set(s.Owner, i, spec.ID, do)

@@ -6,7 +6,7 @@ import (
 	"slices"
 	"time"
 
-	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/internal/lists"
 	"github.com/formthefog/formation/sim/des"
@@ -87,14 +87,14 @@ func (r *run) honestHosts(slot plan.Slot) []int {
 
 // isSmallerSideMinority reports whether the smaller side of the split has at most half of the
 // voters of s.
-func (r *run) isSmallerSideMinority(s crdt.Spec) bool {
+func (r *run) isSmallerSideMinority(s appspec.Spec) bool {
 	voters := lists.Filter(r.smaller, func(i int) bool { return slices.Contains(s.Voters, r.Key(i)) })
 	return 2*len(voters) <= len(s.Voters)
 }
 
 // checkSideStops checks that no replica runs on the side with too few voters.
-func (r *run) checkSideStops(s crdt.Spec) {
-	if s.Partition != crdt.PartitionStopMinority {
+func (r *run) checkSideStops(s appspec.Spec) {
+	if s.Partition != appspec.PartitionStopMinority {
 		return
 	}
 	lone := r.isSmallerSideMinority(s)
@@ -108,9 +108,9 @@ func (r *run) checkSideStops(s crdt.Spec) {
 }
 
 // checkSideServes checks that every replica runs on the sides that its contract allows.
-func (r *run) checkSideServes(s crdt.Spec) {
+func (r *run) checkSideServes(s appspec.Spec) {
 	sides := []bool{false, true}
-	if s.Partition == crdt.PartitionStopMinority || s.Partition == crdt.PartitionFence {
+	if s.Partition == appspec.PartitionStopMinority || s.Partition == appspec.PartitionFence {
 		sides = []bool{!r.isSmallerSideMinority(s)}
 	}
 	for _, small := range sides {
@@ -119,7 +119,7 @@ func (r *run) checkSideServes(s crdt.Spec) {
 			room = len(r.smaller)
 		}
 		active := s.Replicas
-		if s.Partition == crdt.PartitionFence {
+		if s.Partition == appspec.PartitionFence {
 			active = 1
 		}
 		for slot := range active {

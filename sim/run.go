@@ -9,7 +9,7 @@ import (
 	"strings"
 	"time"
 
-	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/internal/lists"
 	"github.com/formthefog/formation/sim/chance"
@@ -317,7 +317,7 @@ func (r *run) servingNodes() (on []int) {
 }
 
 // allInstances returns the instances of all owners.
-func (r *run) allInstances() (all []crdt.Spec) {
+func (r *run) allInstances() (all []appspec.Spec) {
 	for owner := range r.Owners() {
 		all = append(all, r.Instances(owner)...)
 	}
@@ -325,10 +325,10 @@ func (r *run) allInstances() (all []crdt.Spec) {
 }
 
 // pickInstance returns the instance that a step names, or a random one of its owner.
-func (r *run) pickInstance(s scenario.Step, rng *rand.Rand) (crdt.Spec, bool) {
-	mine := lists.Filter(r.Instances(s.Owner), func(spec crdt.Spec) bool { return s.Name == "" || r.names[s.Name] == spec.ID })
+func (r *run) pickInstance(s scenario.Step, rng *rand.Rand) (appspec.Spec, bool) {
+	mine := lists.Filter(r.Instances(s.Owner), func(spec appspec.Spec) bool { return s.Name == "" || r.names[s.Name] == spec.ID })
 	if len(mine) == 0 {
-		return crdt.Spec{}, false
+		return appspec.Spec{}, false
 	}
 	return mine[rng.IntN(len(mine))], true
 }

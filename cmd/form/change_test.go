@@ -9,25 +9,26 @@ import (
 
 	"github.com/formthefog/formation/cmd/internal/protocol/api"
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/stmt"
 )
 
 // Without a pack, update applies its flags and keeps the disks. Only --recreate empties them.
 func TestUpdateWithoutAPack(t *testing.T) {
 	h := newHome(t)
-	id := h.addInstance(crdt.Spec{Name: "web", Replicas: 2, Env: map[string]string{"A": "1"}})
+	id := h.addInstance(appspec.Spec{Name: "web", Replicas: 2, Env: map[string]string{"A": "1"}})
 	for _, tc := range []struct {
 		flags    string
 		recreate uint64
 		done     string
-		check    func(crdt.Spec) bool
+		check    func(appspec.Spec) bool
 	}{
-		{"--replicas 3", 0, "updating", func(s crdt.Spec) bool { return s.Replicas == 3 && s.Env["A"] == "1" }},
-		{"--env B=2 --label zone=a --region eu", 0, "updating", func(s crdt.Spec) bool {
+		{"--replicas 3", 0, "updating", func(s appspec.Spec) bool { return s.Replicas == 3 && s.Env["A"] == "1" }},
+		{"--env B=2 --label zone=a --region eu", 0, "updating", func(s appspec.Spec) bool {
 			return s.Replicas == 3 && s.Env["A"] == "1" && s.Env["B"] == "2" && s.Labels["zone"] == "a" && s.Region == "eu"
 		}},
-		{"--region=", 0, "updating", func(s crdt.Spec) bool { return s.Region == "" && s.Labels["zone"] == "a" }},
-		{"--recreate", 1, "recreating", func(s crdt.Spec) bool { return s.Replicas == 3 && s.Env["B"] == "2" }},
+		{"--region=", 0, "updating", func(s appspec.Spec) bool { return s.Region == "" && s.Labels["zone"] == "a" }},
+		{"--recreate", 1, "recreating", func(s appspec.Spec) bool { return s.Replicas == 3 && s.Env["B"] == "2" }},
 	} {
 		code, out, talk := h.form(append([]string{"manage", "update", "web"}, strings.Fields(tc.flags)...)...)
 		if s := h.plainSpec(id); code != api.ExitOK || out != "web: "+tc.done+"\n" || s.Recreate != tc.recreate || !tc.check(s) {
@@ -48,7 +49,7 @@ func TestUpdateWithoutAPack(t *testing.T) {
 // update --wait returns when the change has been rolled out, or has failed.
 func TestUpdateWaits(t *testing.T) {
 	h := newHome(t)
-	h.addInstance(crdt.Spec{Name: "web", Replicas: 2})
+	h.addInstance(appspec.Spec{Name: "web", Replicas: 2})
 	h.daemon.word, h.daemon.reason = api.StatusFailure, "no node"
 	if code, out, talk := h.form("manage", "update", "web", "--replicas", "3", "--wait"); code != api.ExitFailed ||
 		out != "web: updating\n" || !strings.Contains(talk, "FAILURE { reason: no node }") {
@@ -60,7 +61,7 @@ func TestUpdateWaits(t *testing.T) {
 
 func TestScaleStartAndRestartCanWait(t *testing.T) {
 	h := newHome(t)
-	id := h.addInstance(crdt.Spec{Name: "web", Replicas: 2})
+	id := h.addInstance(appspec.Spec{Name: "web", Replicas: 2})
 	for _, verb := range [][]string{{"scale", "web", "3"}, {"manage", "scale", "web", "2"}, {"manage", "start", "web"}, {"manage", "restart", "web"}} {
 		h.daemon.word, h.daemon.reason = api.StatusFailure, "no node"
 		if code, out, talk := h.form(append(verb, "--wait=all")...); code != api.ExitFailed || !strings.HasPrefix(out, "web: ") || !strings.Contains(talk, "FAILURE { reason: no node }") {
@@ -86,7 +87,7 @@ func TestScaleStartAndRestartCanWait(t *testing.T) {
 
 func TestUpdateSuggestsEnvForBareVariables(t *testing.T) {
 	h := newHome(t)
-	id := h.addInstance(crdt.Spec{Name: "web", Replicas: 2})
+	id := h.addInstance(appspec.Spec{Name: "web", Replicas: 2})
 	before := h.spec(id)
 	for _, c := range []struct{ args, hint string }{
 		{"FOO=bar", "form manage update web --env FOO=bar"},
@@ -112,7 +113,7 @@ func TestUpdateSuggestsEnvForBareVariables(t *testing.T) {
 
 func TestWholeInstanceCommandsRefuseReplicaAndUser(t *testing.T) {
 	h := newHome(t)
-	id := h.addInstance(crdt.Spec{Name: "web", Replicas: 2})
+	id := h.addInstance(appspec.Spec{Name: "web", Replicas: 2})
 	before := h.spec(id)
 	for _, verb := range []string{
 		"manage stop", "manage start", "manage restart", "manage update --recreate", "manage inspect", "manage explain", "manage history",
@@ -131,7 +132,7 @@ func TestWholeInstanceCommandsRefuseReplicaAndUser(t *testing.T) {
 	if s := h.spec(id); s.Generation != before.Generation {
 		t.Errorf("changed to %+v", s)
 	}
-	if code, out, talk := h.form("manage", "stop", "web"); code != api.ExitOK || out != "web: stopping\n" || h.spec(id).Phase != crdt.PhaseStopped {
+	if code, out, talk := h.form("manage", "stop", "web"); code != api.ExitOK || out != "web: stopping\n" || h.spec(id).Phase != appspec.PhaseStopped {
 		t.Errorf("stop: exit %d, %q, %q", code, out, talk)
 	}
 }
@@ -139,7 +140,7 @@ func TestWholeInstanceCommandsRefuseReplicaAndUser(t *testing.T) {
 // An instance that is named twice is deleted once, and the output is one list.
 func TestDelete(t *testing.T) {
 	h := newHome(t)
-	ids := []string{h.addInstance(crdt.Spec{Name: "a", Replicas: 1}), h.addInstance(crdt.Spec{Name: "b", Replicas: 1})}
+	ids := []string{h.addInstance(appspec.Spec{Name: "a", Replicas: 1}), h.addInstance(appspec.Spec{Name: "b", Replicas: 1})}
 	code, out, talk := h.form("rm", "a", "b", "a", ids[1], "--json")
 	var got []change
 	if err := json.Unmarshal([]byte(out), &got); code != api.ExitOK || err != nil || !slices.Equal(got, []change{{ids[0], "a", "deleted", false}, {ids[1], "b", "deleted", false}}) {
@@ -153,7 +154,7 @@ func TestDelete(t *testing.T) {
 // The shape of the JSON output depends on the request, not on the number of results.
 func TestJSONShapes(t *testing.T) {
 	h := newHome(t)
-	h.addInstance(crdt.Spec{Name: "web", Replicas: 2})
+	h.addInstance(appspec.Spec{Name: "web", Replicas: 2})
 	must(t, h.daemon.SetNode(context.Background(), crdt.Node{}))
 	self := stmt.KeyOf(testKey(9)).String()
 	for _, tc := range []struct{ args, begins, holds string }{
@@ -174,7 +175,7 @@ func TestJSONShapes(t *testing.T) {
 
 func TestIgnoredChangeIsNotReportedAsDone(t *testing.T) {
 	h := newHome(t)
-	h.addInstance(crdt.Spec{Name: "web", Replicas: 2})
+	h.addInstance(appspec.Spec{Name: "web", Replicas: 2})
 	h.daemon.onSubmit = func(...[]byte) ([]stmt.ID, error) {
 		return nil, api.Problemf(api.ExitFailed, "set aside").WithHint("look in a minute")
 	}
@@ -188,7 +189,7 @@ func TestIgnoredChangeIsNotReportedAsDone(t *testing.T) {
 
 func TestChangeThatWasAwaitedIsReportedInThePastTense(t *testing.T) {
 	h := newHome(t)
-	id := h.addInstance(crdt.Spec{Name: "web", Replicas: 1})
+	id := h.addInstance(appspec.Spec{Name: "web", Replicas: 1})
 	h.daemon.word = api.StatusSuccess
 	must(t, h.daemon.SetClaims(t.Context(), []crdt.Claim{{Instance: id, Owner: stmt.KeyOf(h.owner), Phase: crdt.ClaimRunning, Ready: true, Pack: h.spec(id).Pack}}))
 	for command, want := range map[string]string{

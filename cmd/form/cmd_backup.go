@@ -18,7 +18,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/protocol/appinfo"
 	"github.com/formthefog/formation/cmd/internal/protocol/text/phrase"
 	"github.com/formthefog/formation/cmd/internal/protocol/text/usererr"
-	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	storerun "github.com/formthefog/formation/store/run"
 )
 
@@ -117,7 +117,7 @@ func (a *app) runBackup(ctx context.Context, arg string, o backupOptions) error 
 		parts = strings.Replace(parts, " and", ",", 1) + " and the volumes (" + phrase.Bytes(uint64(done.VolumeBytes)) + ")"
 	}
 	a.p.Note("%s: the pack%s of %s, from %s%s", o.out, parts, done.Name, done.Made.Local().Format(time.DateTime), more)
-	names := strings.Join(storerun.DescribeSecrets(appinfo.MissingFrom(done.Settings.SecretNames, []string{crdt.UnknownSecrets})), ", ")
+	names := strings.Join(storerun.DescribeSecrets(appinfo.MissingFrom(done.Settings.SecretNames, []string{appspec.UnknownSecrets})), ", ")
 	if len(done.Secrets) > 0 {
 		a.p.Note("%s contains the secrets of %s, which only your key can read: %s", o.out, done.Name, names)
 	} else if names != "" {

@@ -20,6 +20,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/protocol/api"
 	"github.com/formthefog/formation/cmd/internal/protocol/backups/backup"
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/p2p"
 	"github.com/formthefog/formation/store"
@@ -28,7 +29,7 @@ import (
 // An impossible backup or restore fails at once, with a hint.
 func TestImpossibleBackupsAreRefused(t *testing.T) {
 	h := newHome(t)
-	h.addInstance(crdt.Spec{Name: "db", Replicas: 2})
+	h.addInstance(appspec.Spec{Name: "db", Replicas: 2})
 	dir := t.TempDir()
 	garbage := filepath.Join(dir, "garbage")
 	must(t, os.WriteFile(garbage, []byte("SELECT 1;"), 0o600))
@@ -61,7 +62,7 @@ func TestRestoreReportsTheNodesRefusal(t *testing.T) {
 	w := h.shelf()
 	pack := w.pack("one", "a", func(*store.Root) {})
 	w.close()
-	id := h.addInstance(crdt.Spec{Name: "db", Replicas: 1})
+	id := h.addInstance(appspec.Spec{Name: "db", Replicas: 1})
 	must(t, h.daemon.SetClaims(t.Context(), []crdt.Claim{{Instance: id, Owner: stmt.KeyOf(h.owner), Phase: crdt.ClaimRunning, Ready: true, Generation: 1}}))
 	h.daemon.listen(t, func(n *p2p.Node) {
 		n.Handle(api.ProtoVolumes, func(_ context.Context, _ peer.ID, s net.Conn) {
@@ -76,7 +77,7 @@ func TestRestoreReportsTheNodesRefusal(t *testing.T) {
 	rand.NewChaCha8([32]byte{}).Read(disk)
 	var file bytes.Buffer
 	_, c, _ := h.app()
-	must(t, edit.Spec(t.Context(), c, api.Instance{ID: id, Owner: stmt.KeyOf(h.owner)}, func(s *crdt.Spec) { s.Pack = pack }))
+	must(t, edit.Spec(t.Context(), c, api.Instance{ID: id, Owner: stmt.KeyOf(h.owner)}, func(s *appspec.Spec) { s.Pack = pack }))
 	must(t, c.WithStore(t.Context(), func(s *store.Store) error {
 		export := func(w io.Writer) error { return s.Export(t.Context(), cid.MustParse(pack), w) }
 		return backup.WriteDisks(&file, stmt.KeyOf(h.owner), backup.Manifest{Name: "db", Pack: pack}, export, 0, int64(len(disk)), bytes.NewReader(disk))

@@ -15,6 +15,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/protocol/backups/place"
 	"github.com/formthefog/formation/cmd/internal/protocol/backups/series"
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/p2p"
@@ -30,7 +31,7 @@ func (h *home) answers(args string, code int, says string) {
 
 func TestImpossibleSchedulesAreRefused(t *testing.T) {
 	h := newHome(t)
-	id := h.addInstance(crdt.Spec{Name: "db", Replicas: 1, Labels: map[string]string{plan.VolumesLabel: plan.VolumesKept}})
+	id := h.addInstance(appspec.Spec{Name: "db", Replicas: 1, Labels: map[string]string{plan.VolumesLabel: plan.VolumesKept}})
 	const set = "manage backups set db "
 	h.answers(set, api.ExitUsage, "needs a place")
 	h.answers(set+"--to ./here", api.ExitUsage, "a folder of the node")
@@ -52,14 +53,14 @@ func TestImpossibleSchedulesAreRefused(t *testing.T) {
 	h.answers("backups ls --project blog", api.ExitNotFound, "no instance of a project")
 	h.answers("restore --project blog", api.ExitUsage, "PLACE")
 	h.answers("restore . --project blog --name db", api.ExitUsage, "applies to one instance")
-	h.answers("secret rm db "+crdt.BackupsSecret, api.ExitUsage, "form backups off db")
+	h.answers("secret rm db "+appspec.BackupsSecret, api.ExitUsage, "form backups off db")
 
 	// The daemon of this test cannot write backups.
 	must(t, h.daemon.SetClaims(t.Context(), []crdt.Claim{{Instance: id, Owner: stmt.KeyOf(h.owner), Phase: crdt.ClaimRunning, Ready: true, Generation: 1}}))
 	h.daemon.listen(t, func(*p2p.Node) {})
 	must(t, h.daemon.SetNode(t.Context(), crdt.Node{Addrs: h.daemon.addrs}))
 	h.answers(set+"--to x", api.ExitFailed, "nothing was changed")
-	if spec, _ := h.daemon.View().Instance(id); spec.Backups != (crdt.Backups{}) || len(h.daemon.View().Secrets(id)) > 0 {
+	if spec, _ := h.daemon.View().Instance(id); spec.Backups != (appspec.Backups{}) || len(h.daemon.View().Secrets(id)) > 0 {
 		t.Errorf("a refused schedule was signed: %+v", spec)
 	}
 }

@@ -8,6 +8,7 @@ import (
 
 	"github.com/formthefog/formation/cmd/internal/protocol/api"
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/stmt"
 )
 
@@ -17,7 +18,7 @@ func TestCheckpointCommands(t *testing.T) {
 	h.daemon.listen(t)
 	must(t, h.daemon.SetNode(context.Background(), crdt.Node{Addrs: h.daemon.addrs}))
 	h.daemon.word = api.StatusSuccess
-	id := h.addInstance(crdt.Spec{Name: "db", Replicas: 1})
+	id := h.addInstance(appspec.Spec{Name: "db", Replicas: 1})
 	must(t, h.daemon.SetClaims(context.Background(), []crdt.Claim{{Instance: id, Owner: stmt.KeyOf(h.owner), Phase: crdt.ClaimRunning, Ready: true, Generation: 1, SpecGeneration: 99, Pack: somePack}}))
 	h.daemon.refusal = func(r api.CheckpointRequest) error {
 		if r.Verb == api.CheckpointBind {

@@ -11,6 +11,7 @@ import (
 
 	"github.com/formthefog/formation/cmd/internal/protocol/api"
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/internal/testing/imagetest"
 	"github.com/formthefog/formation/store"
 	settings "github.com/formthefog/formation/store/run"
@@ -70,7 +71,7 @@ func TestUpKeepsACommitWhileTheFilesAreTheSame(t *testing.T) {
 	root.Layers, root.Parent, root.Message = append([]store.Entry{w.image("layer", "fix")}, root.Layers...), &parent, "hotfix"
 	commit := imagetest.Must(w.s.PutPack(t.Context(), root, h.owner)).String()
 	w.close()
-	h.change(h.service("x").ID, func(s *crdt.Spec) { s.Pack = commit })
+	h.change(h.service("x").ID, func(s *appspec.Spec) { s.Pack = commit })
 
 	h.expect("up -d", api.ExitOK, "x unchanged", "keeps what was committed")
 	h.setServices("x: {image: app:1, mem_limit: 300m}")

@@ -13,6 +13,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/protocol/api"
 	"github.com/formthefog/formation/cmd/internal/protocol/release"
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/fogvm/guestwire"
 	"github.com/formthefog/formation/internal/codes"
@@ -39,7 +40,7 @@ func TestTwoCommitsAtOnceAreBothKept(t *testing.T) {
 			h := newDataHome(t, "--replicas", "2")
 			h.daemon.disks = []api.Disk{{Slot: 1, Name: "first", State: api.DiskInUse, Pack: h.pack, HasData: true}}
 			other := h.otherCommit()
-			sign := func() { h.change(h.named("web").ID, func(s *crdt.Spec) { s.Pack = other }) }
+			sign := func() { h.change(h.named("web").ID, func(s *appspec.Spec) { s.Pack = other }) }
 			switch when {
 			case "before this one begins":
 				sign()
@@ -47,7 +48,7 @@ func TestTwoCommitsAtOnceAreBothKept(t *testing.T) {
 				h.whenRead = sign
 			default:
 				asked := 0
-				h.daemon.status = func(_ *crdt.View, s crdt.Spec) (string, string) {
+				h.daemon.status = func(_ *crdt.View, s appspec.Spec) (string, string) {
 					if s.Pack != h.pack {
 						if asked++; asked == 2 { // form is waiting for the replicas
 							sign()
@@ -105,7 +106,7 @@ func TestCommitAndItsRollbacksKeepTheDisk(t *testing.T) {
 func TestCommitRefusesToHideItsFilesBehindTheDataOfAnotherReplica(t *testing.T) {
 	skipUnlessCanCommit(t)
 	h := newDataHome(t, "--replicas", "2")
-	h.daemon.claims = func(s crdt.Spec) (claims []crdt.Claim) {
+	h.daemon.claims = func(s appspec.Spec) (claims []crdt.Claim) {
 		for slot := range 2 {
 			claims = append(claims, crdt.Claim{Node: stmt.KeyOf(testKey(9)), Slot: slot, Pack: s.Pack, SpecGeneration: s.Generation,
 				Phase: crdt.ClaimRunning, Ready: true, StartedAt: 1, Written: codes.WrittenData})
@@ -130,7 +131,7 @@ func TestCommitOfAReplacedReplicaNamesItsDisk(t *testing.T) {
 	h := newDataHome(t)
 	other := h.otherCommit()
 	h.whenRead = func() {
-		h.change(h.named("web").ID, func(s *crdt.Spec) { s.Pack = other })
+		h.change(h.named("web").ID, func(s *appspec.Spec) { s.Pack = other })
 		h.cut(1)
 	}
 	if code, _, talk := h.form("commit", "web"); code == api.ExitOK || !strings.Contains(talk, "form disk restore web") || h.named("web").Pack != other {
@@ -143,7 +144,7 @@ func TestFailedCommitReturnsToWhatItReplaced(t *testing.T) {
 	skipUnlessCanCommit(t)
 	h := newDataHome(t, "--replicas", "2")
 	h.daemon.disks = []api.Disk{{Name: "older", State: api.DiskAside, Pack: h.pack}}
-	h.daemon.status = func(_ *crdt.View, s crdt.Spec) (string, string) {
+	h.daemon.status = func(_ *crdt.View, s appspec.Spec) (string, string) {
 		if s.Pack != h.pack {
 			return api.StatusFailure, "it does not boot"
 		}

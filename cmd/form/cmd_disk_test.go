@@ -17,6 +17,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/protocol/api"
 	"github.com/formthefog/formation/cmd/internal/protocol/text/phrase"
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/authors"
 	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/crdt/stmt"
@@ -142,7 +143,7 @@ func TestShipKeepsTheDiskUnlessItsOwnerGivesItUp(t *testing.T) {
 				ctx := context.Background()
 				spec := h.daemon.View().InstancesOf(stmt.KeyOf(h.owner))[0]
 				if older {
-					h.change(spec.ID, func(s *crdt.Spec) { s.Disk = "" })
+					h.change(spec.ID, func(s *appspec.Spec) { s.Disk = "" })
 				}
 				must(t, h.daemon.SetNode(ctx, crdt.Node{Holds: []string{first}, Addrs: h.daemon.addrs}))
 				must(t, h.daemon.SetClaims(ctx, []crdt.Claim{{Instance: spec.ID, Owner: spec.Owner, Phase: crdt.ClaimRunning, Pack: first}}))
@@ -168,7 +169,7 @@ func TestShipKeepsTheDiskUnlessItsOwnerGivesItUp(t *testing.T) {
 }
 
 // change signs a change to an instance, as the owner's other device would.
-func (h *home) change(id string, f func(*crdt.Spec)) {
+func (h *home) change(id string, f func(*appspec.Spec)) {
 	h.t.Helper()
 	a, err := authors.New(h.owner, testNet, h.daemon.OwnerStatements(stmt.KeyOf(h.owner)))
 	must(h.t, err)
@@ -189,7 +190,7 @@ func TestDiskRestore(t *testing.T) {
 	twin := w.pack("twin", "b", func(r *store.Root) { r.Description = "the files of two" })
 	two := w.pack("two", "b", func(r *store.Root) { r.Run.MemoryBytes, r.Run.Replicas = 512<<20, 2 })
 	w.close()
-	id := h.addInstance(crdt.Spec{Name: "web", Replicas: 1})
+	id := h.addInstance(appspec.Spec{Name: "web", Replicas: 1})
 	must(t, h.daemon.SetNode(ctx, crdt.Node{Addrs: h.daemon.addrs, Holds: []string{one, two, twin}}))
 	must(t, h.daemon.SetClaims(ctx, []crdt.Claim{{Instance: id, Owner: stmt.KeyOf(h.owner), Phase: crdt.ClaimRunning}}))
 	if code, _, talk := h.form("manage", "disk", "restore", "web"); code != api.ExitNotFound || !strings.Contains(talk, "no disk of web is set aside") {
@@ -226,7 +227,7 @@ func TestDiskRestore(t *testing.T) {
 		{"none", api.ExitNotFound, "", "", []string{`no disk "none" of web is set aside; these are: latest, older`}},
 	} {
 		t.Run(tc.args, func(t *testing.T) {
-			h.change(id, func(s *crdt.Spec) {
+			h.change(id, func(s *appspec.Spec) {
 				s.Pack, s.MemoryBytes, s.DiskBytes, s.Replicas, s.Expose = two, 512<<20, 1<<30, 2, nil
 				s.Env = map[string]string{"MODE": "canary"}
 				s.NameDisk("now")
@@ -267,7 +268,7 @@ func TestDiskRestore(t *testing.T) {
 		})
 	}
 	// The pack must not change a number of replicas that the owner chose.
-	h.change(id, func(s *crdt.Spec) { s.Pack, s.Replicas = two, 3 })
+	h.change(id, func(s *appspec.Spec) { s.Pack, s.Replicas = two, 3 })
 	if code, _, talk := h.form("manage", "disk", "restore", "web"); code != api.ExitOK || h.spec(id).Replicas != 3 {
 		t.Errorf("exit %d, %d replicas, %s", code, h.spec(id).Replicas, talk)
 	}

@@ -12,7 +12,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/owner/conn/client/clienttest"
 	"github.com/formthefog/formation/cmd/internal/protocol/api"
 	"github.com/formthefog/formation/cmd/internal/protocol/history"
-	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/internal/testing/testwait"
 )
@@ -20,7 +20,7 @@ import (
 // Events are shown in local time, one per line, filtered by instance and by --since.
 func TestEvents(t *testing.T) {
 	h := newHome(t)
-	id := h.addInstance(crdt.Spec{Name: "web", Replicas: 1, Phase: crdt.PhaseRunning, VCPU: 1, MemoryBytes: 512 << 20, DiskBytes: 5 << 30})
+	id := h.addInstance(appspec.Spec{Name: "web", Replicas: 1, Phase: appspec.PhaseRunning, VCPU: 1, MemoryBytes: 512 << 20, DiskBytes: 5 << 30})
 	self, now := stmt.KeyOf(testKey(9)), time.Now()
 	h.past.Add(history.PastEvent{Time: now.Add(-48 * time.Hour), Kind: "formd-started", Node: self, Text: "n1 started formd v1"})
 	h.past.Add(history.PastEvent{Time: now.Add(-time.Minute), Kind: "node-dead", Node: stmt.KeyOf(testKey(8)), Text: "n2 does not answer"})

@@ -21,7 +21,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/protocol/appinfo"
 	"github.com/formthefog/formation/cmd/internal/protocol/text/advice"
 	"github.com/formthefog/formation/cmd/internal/protocol/text/phrase"
-	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/reach"
 	"github.com/formthefog/formation/internal/lists"
 )
@@ -55,7 +55,7 @@ func newInspectCommand(a *app) *cobra.Command {
 	}
 }
 
-func (a *app) writeInstance(w io.Writer, i api.Instance, g *crdt.Grant) {
+func (a *app) writeInstance(w io.Writer, i api.Instance, g *appspec.Grant) {
 	size := func(n uint64) string { return textIf(n > 0, phrase.Bytes(n)) }
 	pairs := func(m map[string]string) string {
 		return phrase.CommandLine(lists.Map(slices.Sorted(maps.Keys(m)), func(k string) string { return k + "=" + m[k] })...)
@@ -67,7 +67,7 @@ func (a *app) writeInstance(w io.Writer, i api.Instance, g *crdt.Grant) {
 		{"wanted", fmt.Sprintf("%d replicas, %s", i.Desired.Replicas, i.Desired.Phase)},
 		{"vcpu", textIf(i.Spec.VCPU > 0, strconv.Itoa(i.Spec.VCPU))}, {"memory", textIf(i.Spec.MemoryBytes > 0, phrase.Memory(i.Spec.MemoryBytes, i.Spec.BorrowedBytes))}, {"disk", size(i.Spec.DiskBytes)},
 		{"expose", strings.Join(i.Spec.Expose, ", ")}, {"hosts", a.hostsText(i)}, {"region", i.Spec.Region}, {"fence", i.Spec.Fence.String()},
-		{"networks", strings.Join(reach.NetworksOf(&crdt.Spec{Networks: i.Spec.Networks}), ", ")}, {"private", textIf(i.Spec.Private, "yes")},
+		{"networks", strings.Join(reach.NetworksOf(&appspec.Spec{Networks: i.Spec.Networks}), ", ")}, {"private", textIf(i.Spec.Private, "yes")},
 		{"sleep", textIf(i.Spec.Sleep > 0, i.Spec.Sleep.String())},
 		{"variables", pairs(i.Spec.Env)}, {"sealed variables", strings.Join(slices.Sorted(maps.Keys(i.Spec.SealedEnv)), ", ")},
 		{"labels", pairs(i.Spec.Labels)}, {"partition", i.Spec.Partition}, {"replicate", replicateText(i.Spec)},
@@ -91,7 +91,7 @@ type inspectedInstance struct {
 	api.Instance
 	Disks   []client.NodeDisk `json:"disks,omitempty"`
 	Readers []readers.Reader  `json:"readers"`
-	Grant   *crdt.Grant       `json:"grant,omitempty"`
+	Grant   *appspec.Grant    `json:"grant,omitempty"`
 
 	summary string // of the readers
 }

@@ -12,7 +12,7 @@ import (
 
 	"github.com/formthefog/formation/cmd/internal/protocol/api"
 	"github.com/formthefog/formation/cmd/internal/protocol/keystore"
-	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 )
 
 // formAtTerminal runs form on a terminal at which the user has typed a line.
@@ -37,7 +37,7 @@ func TestPasswordIsTypedOnce(t *testing.T) {
 	for k, v := range map[string]string{"XDG_RUNTIME_DIR": h.dir, "FORM_TEST_MAIN": "1", "FORM_KEY_CACHE": "", "TERM": "xterm"} {
 		t.Setenv(k, v)
 	}
-	h.addInstance(crdt.Spec{Name: "web", Replicas: 1})
+	h.addInstance(appspec.Spec{Name: "web", Replicas: 1})
 	must(t, keystore.Save(os.Getenv("FORM_KEY_FILE"), h.owner, []byte("sesame")))
 	typeIn := func(password string, wantCode int, want string) {
 		t.Helper()

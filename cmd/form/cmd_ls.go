@@ -17,7 +17,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/protocol/text/advice"
 	"github.com/formthefog/formation/cmd/internal/protocol/text/phrase"
 	"github.com/formthefog/formation/cmd/internal/protocol/text/usererr"
-	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/internal/lists"
 )
@@ -112,7 +112,7 @@ func (a *app) runLs(ctx context.Context, c *client.Client, o lsOptions) (err err
 }
 
 func sleepCells(i api.Instance) []string {
-	state, by := textIf(i.Spec.Sleep != 0 && i.Desired.Phase != string(crdt.PhaseStopped), "awake"), ""
+	state, by := textIf(i.Spec.Sleep != 0 && i.Desired.Phase != string(appspec.PhaseStopped), "awake"), ""
 	asleep := lists.Count(i.Replicas, func(r api.Replica) bool { return r.Asleep })
 	if i.Spec.Paused {
 		state = "paused"
@@ -133,8 +133,8 @@ func (a *app) nodesOf(i api.Instance) string {
 // noteShortages prints the reason for each SUCCESS that has fewer ready replicas than desired.
 func (a *app) noteShortages(list []api.Instance) {
 	for _, i := range list {
-		if i.Status == api.StatusSuccess && i.Reason != "" && i.Desired.Phase != string(crdt.PhaseStopped) &&
-			i.Spec.Partition != crdt.PartitionFence && appinfo.CountReadySlots(i, i.Pack) < i.Desired.Replicas {
+		if i.Status == api.StatusSuccess && i.Reason != "" && i.Desired.Phase != string(appspec.PhaseStopped) &&
+			i.Spec.Partition != appspec.PartitionFence && appinfo.CountReadySlots(i, i.Pack) < i.Desired.Replicas {
 			a.p.Note("%s: %s", i.Name, advice.FromSentence(i.Reason))
 		}
 	}

@@ -99,7 +99,7 @@ func (o *mcpInitOptions) check() (may crdt.Scopes, err error) {
 		return "", usererr.Errorf(api.ExitUsage, "only a sandbox has a fence of its own").Hint("add --sandbox, or fence in one of your instances; see {form update --help}")
 	case o.given("may"):
 		if may, err = crdt.NewScopes(o.may...); err != nil {
-			return "", usererr.Errorf(api.ExitUsage, "--may: %s", strings.TrimPrefix(err.Error(), crdt.ErrInvalid.Error()+": ")).Hint("for example: --may read --may deploy:web")
+			return "", usererr.Errorf(api.ExitUsage, "--may: %s", strings.TrimPrefix(err.Error(), stmt.ErrInvalid.Error()+": ")).Hint("for example: --may read --may deploy:web")
 		}
 	}
 	if o.dir == "" {

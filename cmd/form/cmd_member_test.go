@@ -11,6 +11,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/owner/app/edit"
 	"github.com/formthefog/formation/cmd/internal/protocol/api"
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/stmt"
 )
 
@@ -19,8 +20,8 @@ import (
 func TestMembers(t *testing.T) {
 	h := newHome(t)
 	must(t, h.daemon.SetNode(context.Background(), crdt.Node{Name: "web1"}))
-	h.addInstance(crdt.Spec{Name: "web", Replicas: 1})
-	h.addInstance(crdt.Spec{Name: "db", Replicas: 1})
+	h.addInstance(appspec.Spec{Name: "web", Replicas: 1})
+	h.addInstance(appspec.Spec{Name: "db", Replicas: 1})
 	node, me, other := stmt.KeyOf(testKey(9)), stmt.KeyOf(h.owner), stmt.KeyOf(testKey(7))
 	code, out, talk := h.form("member", "ls", "--json")
 	var list []api.Member

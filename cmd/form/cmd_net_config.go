@@ -146,7 +146,7 @@ func (a *app) issueMeshKey(ctx context.Context, c *client.Client, au *crdt.Autho
 	d.MeshKey = stmt.Key(key.PublicKey())
 	raws, err := au.SetDevice(d)
 	switch {
-	case errors.Is(err, crdt.ErrInvalid):
+	case errors.Is(err, stmt.ErrInvalid):
 		return usererr.Errorf(api.ExitUsage, "%w", err)
 	case errors.Is(err, crdt.ErrQuota):
 		return usererr.Errorf(api.ExitNotAllowed, "%w", err).Hint("remove a device that you no longer use: {form key device ls}, {form key device rm}")

@@ -89,7 +89,7 @@ func (a *app) loadInterfaceDevice(ctx context.Context, c *client.Client) (d ownD
 // none, or if the owner has revoked it.
 func (a *app) ensureInterfaceDevice(ctx context.Context, c *client.Client) (ownDevice, error) {
 	d, err := a.registerInterfaceDevice(ctx, c)
-	if !errors.Is(err, crdt.ErrInvalid) {
+	if !errors.Is(err, stmt.ErrInvalid) {
 		return d, err
 	}
 	a.p.Note("the device %s was revoked, so this machine joins as a new device", stmt.KeyOf(d.key))

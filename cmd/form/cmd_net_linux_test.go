@@ -21,7 +21,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/owner/conn/meshagent"
 	"github.com/formthefog/formation/cmd/internal/protocol/api"
 	"github.com/formthefog/formation/cmd/internal/protocol/keystore"
-	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/names"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/wg/wgtest"
@@ -45,7 +45,7 @@ func TestHelperNode(t *testing.T) {
 	}
 	h := newHome(t)
 	h.daemon.ip = ip
-	g := h.hostOnMesh(h.addInstance(crdt.Spec{Name: "hello", Replicas: 1}))
+	g := h.hostOnMesh(h.addInstance(appspec.Spec{Name: "hello", Replicas: 1}))
 	srv := &http.Server{Handler: http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
 		_, _ = io.WriteString(w, "hello over the mesh") // the client checks it
 	})}

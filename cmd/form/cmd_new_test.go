@@ -5,12 +5,12 @@ import (
 	"testing"
 
 	"github.com/formthefog/formation/cmd/internal/protocol/api"
-	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 )
 
 func TestNewServersHaveNames(t *testing.T) {
 	h := newHome(t)
-	h.addInstance(crdt.Spec{Name: "server", Replicas: 1})
+	h.addInstance(appspec.Spec{Name: "server", Replicas: 1})
 	a, _, _ := h.app()
 	for name, want := range map[string]string{"": "server-2", "build": "build"} {
 		if got, err := a.freeName(t.Context(), name); err != nil || got != want {

@@ -6,6 +6,7 @@ import (
 
 	"github.com/formthefog/formation/cmd/internal/protocol/api"
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/stmt"
 )
 
@@ -22,10 +23,10 @@ func homeWithTwoPacks(t *testing.T) (h *home, older, newer string) {
 func TestANameOfSeveralPacksMeansTheReleaseOfItsInstance(t *testing.T) {
 	h, older, newer := homeWithTwoPacks(t)
 	h.wantMessage("pack export web -o web.car", api.ExitUsage, "matches 2 packs", "hint: use the CID")
-	id := h.addInstance(crdt.Spec{Name: "web", Replicas: 1})
+	id := h.addInstance(appspec.Spec{Name: "web", Replicas: 1})
 	h.wantMessage("pack export web -o web.car", api.ExitUsage, "matches 2 packs", "form pack pull "+somePack)
 	for _, pack := range []string{newer, older} {
-		h.change(id, func(s *crdt.Spec) { s.Pack = pack })
+		h.change(id, func(s *appspec.Spec) { s.Pack = pack })
 		if out := h.wantOutput("pack export web -o web.car", "taking "+pack); !strings.HasPrefix(out, pack) {
 			t.Errorf("want %s: %s", pack, out)
 		}

@@ -10,6 +10,7 @@ import (
 
 	"github.com/formthefog/formation/cmd/internal/protocol/api"
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/fogvm/vmhost"
@@ -203,7 +204,7 @@ func TestScaleTriesNoUndoneReleaseAgain(t *testing.T) {
 	h.setServices("web: {image: app:2}")
 	h.expect("up -d", 0, "web updated")
 	failed, claims := h.service("web"), h.daemon.claims
-	h.daemon.claims = func(s crdt.Spec) []crdt.Claim {
+	h.daemon.claims = func(s appspec.Spec) []crdt.Claim {
 		list := claims(s)
 		list[0].Release = crdt.ReleaseState{Trial: s.Fallback.From, Undone: "it exits"}
 		return list

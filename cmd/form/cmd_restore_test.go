@@ -15,6 +15,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/protocol/appinfo"
 	"github.com/formthefog/formation/cmd/internal/protocol/history"
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/authors"
 	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/crdt/stmt"
@@ -64,7 +65,7 @@ func TestInterruptedRestoreResumes(t *testing.T) {
 	must(t, h.daemon.SetNode(ctx, crdt.Node{Holds: []string{pack}, Addrs: h.daemon.addrs}))
 	h.daemon.left = []api.LeftVolumes{{ID: "gone-0", Name: "db", Pack: pack}}
 	// The node runs the instance, and the user's machine loses power before the last step.
-	h.daemon.status = func(v *crdt.View, s crdt.Spec) (string, string) {
+	h.daemon.status = func(v *crdt.View, s appspec.Spec) (string, string) {
 		claim := crdt.Claim{Instance: s.ID, Owner: s.Owner, Phase: crdt.ClaimRunning, Ready: true, Generation: s.Generation, SpecGeneration: s.Generation, Pack: s.Pack}
 		if len(h.daemon.disks) == 0 {
 			claim.Ready, claim.Phase = false, crdt.ClaimLaunching
@@ -158,7 +159,7 @@ func TestARestoreReadsTheHostsThatAnOlderFormRemembered(t *testing.T) {
 	h.daemon.listen(t)
 	must(t, h.daemon.SetNode(t.Context(), crdt.Node{Addrs: h.daemon.addrs}))
 	labels := map[string]string{plan.HostsLabel: plan.HostsNamed, plan.VolumesLabel: plan.VolumesKept}
-	id := h.addInstance(crdt.Spec{Name: "db", Replicas: 1, Operators: []stmt.Key{stmt.KeyOf(testKey(2))}, Labels: labels})
+	id := h.addInstance(appspec.Spec{Name: "db", Replicas: 1, Operators: []stmt.Key{stmt.KeyOf(testKey(2))}, Labels: labels})
 	h.deleteAsOlderForm(id)
 	a, _, _ := h.app()
 	writeProjectFile(t, filepath.Join(a.packStore().Dir+"-deleted-hosts", id), fmt.Sprintf(`{"hosts":[%q]}`, stmt.KeyOf(testKey(2))))

@@ -6,14 +6,14 @@ import (
 
 	"github.com/formthefog/formation/cmd/internal/protocol/api"
 	"github.com/formthefog/formation/cmd/internal/protocol/history"
-	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/internal/testing/testtier"
 )
 
 // deleteWeb ships and deletes shop-web, and returns its spec.
-func (h *writingHome) deleteWeb(flags string) crdt.Spec {
+func (h *writingHome) deleteWeb(flags string) appspec.Spec {
 	testtier.NeedSlow(h.t) // form gives the nodes some seconds to report what they keep
 	h.shipWeb("app:1 "+flags, api.ExitOK)
 	spec := h.service("web")
@@ -21,7 +21,7 @@ func (h *writingHome) deleteWeb(flags string) crdt.Spec {
 	return spec
 }
 
-func keptDisk(s crdt.Spec, slot int) api.LeftVolumes {
+func keptDisk(s appspec.Spec, slot int) api.LeftVolumes {
 	return api.LeftVolumes{ID: plan.VMID(s.ID, slot), Name: s.Name, Slot: slot, Pack: s.Pack, DiskBytes: 6 << 30, Since: new(time.Now())}
 }
 
@@ -39,7 +39,7 @@ func TestADeletedAppReturnsWithItsDisk(t *testing.T) {
 	if got := h.daemon.checkpoints; len(got) != 1 || got[0].Verb != api.CheckpointInherit || got[0].Name != h.daemon.left[0].ID {
 		t.Errorf("the node got the requests %+v", got)
 	}
-	if s := h.plainSpec(h.service("web").ID); s.Pack != deleted.Pack || s.Env["MODE"] != "live" || s.DiskBytes != 6<<30 || s.Replicate != crdt.ReplicateSync {
+	if s := h.plainSpec(h.service("web").ID); s.Pack != deleted.Pack || s.Env["MODE"] != "live" || s.DiskBytes != 6<<30 || s.Replicate != appspec.ReplicateSync {
 		t.Errorf("the instance waits as %+v", s)
 	}
 }

@@ -18,7 +18,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/protocol/api"
 	"github.com/formthefog/formation/cmd/internal/protocol/text/phrase"
 	"github.com/formthefog/formation/cmd/internal/protocol/text/usererr"
-	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	storerun "github.com/formthefog/formation/store/run"
 )
 
@@ -79,10 +79,10 @@ func (a *app) runTask(ctx context.Context, name string, argv []string, o taskOpt
 		}
 		run.env = append(run.env, kv)
 	}
-	if r.Memory, err = parseTaskSize("--memory", o.memory, "M", 128<<20, crdt.MaxMemory); err != nil {
+	if r.Memory, err = parseTaskSize("--memory", o.memory, "M", 128<<20, appspec.MaxMemory); err != nil {
 		return err
 	}
-	if r.Disk, err = parseTaskSize("--disk", o.disk, "G", 1<<30, crdt.MaxDisk); err != nil {
+	if r.Disk, err = parseTaskSize("--disk", o.disk, "G", 1<<30, appspec.MaxDisk); err != nil {
 		return err
 	}
 	if r.Command, err = a.makeCommand(argv, run); err != nil {

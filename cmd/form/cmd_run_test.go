@@ -19,6 +19,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/protocol/api"
 	"github.com/formthefog/formation/cmd/internal/protocol/appinfo"
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/authors"
 	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/crdt/stmt"
@@ -40,7 +41,7 @@ type taskHome struct {
 // ranTask is a command that reached a guest, and the state at that moment.
 type ranTask struct {
 	guestwire.ExecRequest
-	spec    crdt.Spec
+	spec    appspec.Spec
 	secrets []crdt.Secret
 }
 
@@ -58,7 +59,7 @@ func newTaskHome(t *testing.T) *taskHome {
 		}
 		var claims []crdt.Claim
 		for _, s := range d.View().Instances() {
-			if s.Replicas > 0 && s.Phase == crdt.PhaseRunning {
+			if s.Replicas > 0 && s.Phase == appspec.PhaseRunning {
 				claims = append(claims, crdt.Claim{Instance: s.ID, Owner: s.Owner, Phase: crdt.ClaimRunning, Ready: true, SpecGeneration: s.Generation, Reason: s.Env["REASON"]})
 			}
 		}
@@ -66,7 +67,7 @@ func newTaskHome(t *testing.T) *taskHome {
 	}
 	d.listen(t, func(n *p2p.Node) { n.Handle(api.ProtoExec, h.serveExec) })
 	must(t, d.SetNode(t.Context(), crdt.Node{Addrs: d.addrs}))
-	h.web = h.addInstance(crdt.Spec{Name: "web", Replicas: 2, Phase: crdt.PhaseStopped, DiskBytes: 500 << 30, Expose: []string{"80/tcp"},
+	h.web = h.addInstance(appspec.Spec{Name: "web", Replicas: 2, Phase: appspec.PhaseStopped, DiskBytes: 500 << 30, Expose: []string{"80/tcp"},
 		Env: map[string]string{"MODE": "live"}, Labels: map[string]string{plan.VolumesLabel: plan.VolumesKept, "disk": "ssd"}})
 	if code, _, talk := h.formWithStdin(hunter, "secret", "set", "web", "DB", "--env"); code != 0 {
 		t.Fatal(talk)
@@ -193,7 +194,7 @@ func TestManyTasksReuseAnInstance(t *testing.T) {
 	// Another form changes the idle instance at the same moment.
 	au, err := authors.New(h.owner, testNet, h.daemon.OwnerStatements(stmt.KeyOf(h.owner)))
 	must(t, err)
-	raws, err := au.Set(id, func(s *crdt.Spec) { s.Env["RIVAL"] = "1" })
+	raws, err := au.Set(id, func(s *appspec.Spec) { s.Env["RIVAL"] = "1" })
 	must(t, err)
 	h.mu.Lock()
 	h.rival = func() {
@@ -209,16 +210,16 @@ func TestManyTasksReuseAnInstance(t *testing.T) {
 
 func TestOnlyAbandonedTasksAreSwept(t *testing.T) {
 	h := newTaskHome(t)
-	leave := func(name, source, reason string, age time.Duration, phase crdt.Phase, replicas int) {
+	leave := func(name, source, reason string, age time.Duration, phase appspec.Phase, replicas int) {
 		task := guestwire.Task{ID: name, Source: source, Created: time.Now().Add(-age).Unix()}
-		h.addInstance(crdt.Spec{Name: name, Replicas: replicas, Phase: phase, Labels: map[string]string{plan.TasksLabel: plan.TasksRun},
+		h.addInstance(appspec.Spec{Name: name, Replicas: replicas, Phase: phase, Labels: map[string]string{plan.TasksLabel: plan.TasksRun},
 			Env: map[string]string{guestwire.TaskVariable: task.String(), "REASON": reason}})
 	}
-	leave("killed", h.web, guestwire.ReasonTaskAbandoned, 0, crdt.PhaseRunning, 1)
-	leave("never-started", h.web, "", 2*time.Hour, crdt.PhaseStopped, 1)
-	leave("orphan", "deleted", "", 0, crdt.PhaseRunning, 0)
-	leave("long", h.web, "", 48*time.Hour, crdt.PhaseRunning, 1)
-	leave("starting", h.web, "", time.Minute, crdt.PhaseStopped, 1)
+	leave("killed", h.web, guestwire.ReasonTaskAbandoned, 0, appspec.PhaseRunning, 1)
+	leave("never-started", h.web, "", 2*time.Hour, appspec.PhaseStopped, 1)
+	leave("orphan", "deleted", "", 0, appspec.PhaseRunning, 0)
+	leave("long", h.web, "", 48*time.Hour, appspec.PhaseRunning, 1)
+	leave("starting", h.web, "", time.Minute, appspec.PhaseStopped, 1)
 	h.runOnce()
 	var left []string
 	for _, s := range h.daemon.View().Instances() {

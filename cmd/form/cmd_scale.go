@@ -11,7 +11,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/owner/conn/client"
 	"github.com/formthefog/formation/cmd/internal/protocol/api"
 	"github.com/formthefog/formation/cmd/internal/protocol/text/usererr"
-	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 )
 
 func newScaleCommand(a *app) *cobra.Command {
@@ -43,7 +43,7 @@ func newScaleCommand(a *app) *cobra.Command {
 			}
 			n, err := strconv.Atoi(args[1])
 			if !isReplicaCount(args[1]) {
-				e := usererr.Errorf(api.ExitUsage, "%q is not a number of replicas between 1 and %d", args[1], crdt.MaxReplicas)
+				e := usererr.Errorf(api.ExitUsage, "%q is not a number of replicas between 1 and %d", args[1], appspec.MaxReplicas)
 				if _, swapped := strconv.Atoi(args[0]); swapped == nil && err != nil {
 					return e.Hint("the name comes first: {form %s %s %s}", commandWords(cmd.CommandPath()), args[1], args[0])
 				}
@@ -80,5 +80,5 @@ func newScaleCommand(a *app) *cobra.Command {
 
 func isReplicaCount(word string) bool {
 	n, err := strconv.Atoi(word)
-	return err == nil && n >= 1 && n <= crdt.MaxReplicas
+	return err == nil && n >= 1 && n <= appspec.MaxReplicas
 }

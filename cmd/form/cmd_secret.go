@@ -25,6 +25,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/protocol/text/phrase"
 	"github.com/formthefog/formation/cmd/internal/protocol/text/usererr"
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	storerun "github.com/formthefog/formation/store/run"
 )
 
@@ -298,7 +299,7 @@ func (a *app) runSecretLs(ctx context.Context, c *client.Client, i api.Instance)
 	}
 	return answerTable(a, out, []string{"NAME", "SET", "FOR", "ENV"}, func(s listed) []string {
 		readers := phrase.Count(len(keepers.Of(s.Secret)), "node")
-		if i.Confidential && s.Name != crdt.BackupsSecret {
+		if i.Confidential && s.Name != appspec.BackupsSecret {
 			readers = "its guests"
 		}
 		return []string{s.Name, s.SetAt.Format(time.RFC3339), readers, yesOrNo(s.Env)}

@@ -14,6 +14,7 @@ import (
 
 	"github.com/formthefog/formation/cmd/internal/protocol/api"
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/seal"
 	"github.com/formthefog/formation/crdt/statesync"
 	"github.com/formthefog/formation/crdt/stmt"
@@ -63,7 +64,7 @@ const hunter = "hunter2-9f1c"
 // form's output, the state or the API.
 func TestSecrets(t *testing.T) {
 	h := newHome(t)
-	id := h.addInstance(crdt.Spec{Name: "web", Replicas: 2})
+	id := h.addInstance(appspec.Spec{Name: "web", Replicas: 2})
 	var said bytes.Buffer
 	ok := func(want, stdin string, args ...string) string {
 		t.Helper()
@@ -149,7 +150,7 @@ func TestAChangedVariableRestartsItsProgramUnlessToldNotTo(t *testing.T) {
 
 func TestSecretsRefused(t *testing.T) {
 	h := newHome(t)
-	h.addInstance(crdt.Spec{Name: "web", Replicas: 1})
+	h.addInstance(appspec.Spec{Name: "web", Replicas: 1})
 	big := filepath.Join(h.dir, "big")
 	must(t, os.WriteFile(big, make([]byte, crdt.MaxSecretValue+1), 0o600))
 	for _, tc := range []struct {
@@ -185,12 +186,12 @@ func TestSecretsRefused(t *testing.T) {
 // ship --wait and update --wait re-encrypt the secrets that an instance waits for.
 func TestWaitResyncsSecrets(t *testing.T) {
 	h := newHome(t)
-	id := h.addInstance(crdt.Spec{Name: "web", Replicas: 1})
+	id := h.addInstance(appspec.Spec{Name: "web", Replicas: 1})
 	if code, _, talk := h.formWithStdin(hunter, "secret", "set", "web", "DB"); code != api.ExitOK {
 		t.Fatal(talk)
 	}
 	h.addClaim(testKey(2), id, 0, crdt.ClaimLaunching)
-	h.daemon.status = func(v *crdt.View, s crdt.Spec) (string, string) {
+	h.daemon.status = func(v *crdt.View, s appspec.Spec) (string, string) {
 		if len(v.Secrets(s.ID)[0].To) > 0 {
 			return api.StatusFailure, "it is healed"
 		}
@@ -208,7 +209,7 @@ func TestWaitResyncsSecrets(t *testing.T) {
 // A peer that lies about the members cannot get a secret encrypted for other keys.
 func TestSecretsGoOnlyToMembers(t *testing.T) {
 	h := newHome(t)
-	id := h.addInstance(crdt.Spec{Name: "web", Replicas: 1, Operators: []stmt.Key{stmt.KeyOf(testKey(2))}})
+	id := h.addInstance(appspec.Spec{Name: "web", Replicas: 1, Operators: []stmt.Key{stmt.KeyOf(testKey(2))}})
 	h.addClaim(testKey(2), id, 0, crdt.ClaimRunning)
 	h.addClaim(testKey(3), id, 0, crdt.ClaimRunning) // not on the operators list
 	h.addClaim(testKey(2), id, 1, crdt.ClaimRunning) // a slot beyond the number of replicas

@@ -6,7 +6,7 @@ import (
 	"github.com/ipfs/go-cid"
 
 	"github.com/formthefog/formation/cmd/internal/protocol/api"
-	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/internal/testing/imagetest"
 	"github.com/formthefog/formation/store"
 )
@@ -18,7 +18,7 @@ func (h *home) addCommit(id, message string) string {
 	root.Layers, root.Parent, root.Message = append([]store.Entry{w.image("layer", message)}, root.Layers...), &parent, message
 	commit := imagetest.Must(w.s.PutPack(h.t.Context(), root, h.owner)).String()
 	w.close()
-	h.change(id, func(s *crdt.Spec) { s.Pack = commit })
+	h.change(id, func(s *appspec.Spec) { s.Pack = commit })
 	return commit
 }
 
@@ -41,7 +41,7 @@ func TestAShipKeepsCommitsOrRefuses(t *testing.T) {
 	}
 
 	for _, word := range []string{"ship acme/web:1 --drop-commits", "ship acme/web:2 --drop-commits", "ship acme/web:2 --new-disk", "update web " + first.Pack + " --reset"} {
-		u.change(first.ID, func(s *crdt.Spec) { s.Pack = committed })
+		u.change(first.ID, func(s *appspec.Spec) { s.Pack = committed })
 		u.wantMessage(word, api.ExitOK, "discards 1 commit", "form update web "+committed)
 		if u.packOf(first.ID).Parent != nil {
 			t.Errorf("form %s keeps the commit", word)

@@ -13,6 +13,7 @@ import (
 
 	"github.com/formthefog/formation/cmd/internal/protocol/api"
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/internal/codes"
 	"github.com/formthefog/formation/internal/testing/imagetest"
 )
@@ -88,9 +89,9 @@ func TestUpRefusesCodeBehindAVolumeButNotBehindALocalFolder(t *testing.T) {
 // undoNextRelease makes the node undo the release that follows the present one of shop-web.
 func (h *writingHome) undoNextRelease(isConflict bool) {
 	from, claims := h.service("web").Generation+1, h.daemon.claims
-	isUndone := func(s crdt.Spec) bool { return s.HasFallback() && s.Fallback.From == from }
+	isUndone := func(s appspec.Spec) bool { return s.HasFallback() && s.Fallback.From == from }
 	h.daemon.code = codes.Undone
-	h.daemon.claims = func(s crdt.Spec) []crdt.Claim {
+	h.daemon.claims = func(s appspec.Spec) []crdt.Claim {
 		list := claims(s)
 		previous, _ := s.Previous()
 		if isUndone(s) {
@@ -99,7 +100,7 @@ func (h *writingHome) undoNextRelease(isConflict bool) {
 		}
 		return list
 	}
-	h.daemon.status = func(_ *crdt.View, s crdt.Spec) (string, string) {
+	h.daemon.status = func(_ *crdt.View, s appspec.Spec) (string, string) {
 		if isUndone(s) {
 			return api.StatusFailure, "any text"
 		}
@@ -139,7 +140,7 @@ func TestAConflictThatTheNewGuestFindsHasOnlyItsOwnHints(t *testing.T) {
 			}
 			refused := h.service("web")
 			if name == "rollback" { // form has given it up
-				refused.Pack, refused.Fallback = packs[0], crdt.Fallback{}
+				refused.Pack, refused.Fallback = packs[0], appspec.Fallback{}
 			}
 			h.wantMessage(hint[1], api.ExitOK)
 			if s := h.service("web"); s.Pack != refused.Pack || !s.Fallback.AllowsConflicts || s.Fallback.From == refused.Fallback.From {
@@ -163,7 +164,7 @@ func TestAFailedRollbackNamesItsReleases(t *testing.T) {
 			} else { // release 2 does not serve, so the nodes have nothing to return to
 				claims := h.daemon.claims
 				h.daemon.word, wants = api.StatusFailure, []string{withData, "with the present data: form rollback shop-web --release 2\n"}
-				h.daemon.claims = func(s crdt.Spec) []crdt.Claim {
+				h.daemon.claims = func(s appspec.Spec) []crdt.Claim {
 					list := claims(s)
 					list[0].Phase, list[0].Ready, list[0].Release.CrashLoop = crdt.ClaimUnhealthy, false, true
 					return list

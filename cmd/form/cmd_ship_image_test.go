@@ -17,7 +17,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/owner/pack/packer"
 	"github.com/formthefog/formation/cmd/internal/owner/pack/packs"
 	"github.com/formthefog/formation/cmd/internal/protocol/api"
-	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/internal/testing/imagetest"
 	"github.com/formthefog/formation/store"
 	"github.com/formthefog/formation/store/formfile"
@@ -180,11 +180,11 @@ func TestUpdatesKeepEarlierFlags(t *testing.T) {
 	u.expect(0, "keeps the flags of earlier ships: --cpus 2", "ship acme/db:2 --memory 2G --volume /data/ --volume /logs")
 	u.expectSettings(id, "2 2G 9G [/data 20G /logs 5G] [53/udp 80/tcp public] [/start serve] health=true")
 
-	u.change(id, func(s *crdt.Spec) { s.Phase = crdt.PhaseStopped })
+	u.change(id, func(s *appspec.Spec) { s.Phase = appspec.PhaseStopped })
 	u.expect(0, "", "manage update db --cpus 4 --command debug")
 	u.expectSettings(id, "4 2G 9G [/data 20G /logs 5G] [53/udp 80/tcp public] [/start debug] health=true")
 	flagged := u.spec(id)
-	if flagged.Phase != crdt.PhaseStopped || flagged.Replicas != 1 {
+	if flagged.Phase != appspec.PhaseStopped || flagged.Replicas != 1 {
 		t.Errorf("%d replicas, %s", flagged.Replicas, flagged.Phase)
 	}
 

@@ -13,6 +13,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/protocol/api"
 	"github.com/formthefog/formation/cmd/internal/protocol/keystore"
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/internal/codes"
 	"github.com/formthefog/formation/internal/testing/imagetest"
@@ -104,7 +105,7 @@ func TestAnInstanceWithoutAnOriginTakesTheNext(t *testing.T) {
 	u.writeApp("shop/web", "shop1")
 	u.writeApp("blog/web", "blog1")
 	id := u.expect(0, "shipped", "ship shop/web")
-	u.change(id, func(s *crdt.Spec) { s.Origin = "" })
+	u.change(id, func(s *appspec.Spec) { s.Origin = "" })
 	u.expect(0, "already up to date", "ship shop/web")
 	u.expect(api.ExitUsage, "another app", "ship blog/web")
 }
@@ -230,9 +231,9 @@ func TestCommandsWaitForTheVMs(t *testing.T) {
 		"secret set web KEY": "timed out",
 	} {
 		h := newHome(t)
-		id := h.addInstance(crdt.Spec{Name: "web", Replicas: 2})
+		id := h.addInstance(appspec.Spec{Name: "web", Replicas: 2})
 		h.daemon.word = api.StatusSuccess
-		h.daemon.claims = func(s crdt.Spec) []crdt.Claim {
+		h.daemon.claims = func(s appspec.Spec) []crdt.Claim {
 			ready := crdt.Claim{Instance: id, Node: stmt.KeyOf(testKey(9)), Phase: crdt.ClaimRunning, Ready: true, Pack: s.Pack, SpecGeneration: s.Generation}
 			return []crdt.Claim{ready, {Instance: id, Slot: 1, Node: h.daemon.Self(api.Caller{}).Node.Key, Phase: crdt.ClaimDraining}}
 		}
@@ -244,15 +245,15 @@ func TestCommandsWaitForTheVMs(t *testing.T) {
 
 func TestAnUpdateDoesNotFailForAnEarlierUndo(t *testing.T) {
 	h := newHome(t)
-	h.addInstance(crdt.Spec{Name: "web", Replicas: 1})
-	h.change(h.daemon.View().InstancesOf(stmt.KeyOf(h.owner))[0].ID, func(s *crdt.Spec) {
+	h.addInstance(appspec.Spec{Name: "web", Replicas: 1})
+	h.change(h.daemon.View().InstancesOf(stmt.KeyOf(h.owner))[0].ID, func(s *appspec.Spec) {
 		previous := *s
 		s.Env = map[string]string{"A": "broken"}
 		must(t, s.SetFallback(&previous, nil, time.Minute))
 	})
 	h.daemon.word, h.daemon.reason = api.StatusFailure, "the release was undone, because it failed: it exits"
 	h.daemon.code = codes.Undone
-	h.daemon.claims = func(s crdt.Spec) []crdt.Claim {
+	h.daemon.claims = func(s appspec.Spec) []crdt.Claim {
 		return []crdt.Claim{{
 			Instance: s.ID, Node: stmt.KeyOf(testKey(9)), Phase: crdt.ClaimRunning, Ready: true, Pack: s.Pack,
 			Release: crdt.ReleaseState{Trial: s.Fallback.From, Undone: "it exits"},

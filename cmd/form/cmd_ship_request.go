@@ -16,14 +16,14 @@ import (
 	"github.com/formthefog/formation/cmd/internal/protocol/api"
 	"github.com/formthefog/formation/cmd/internal/protocol/appinfo"
 	"github.com/formthefog/formation/cmd/internal/protocol/text/usererr"
-	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 )
 
 // readShipRequest validates every flag, before anything is built or dialled.
 func (a *app) readShipRequest(o shipOptions) (r ship.Request, err error) {
 	r = o.request
 	if o.given("replicas") && r.Replicas == 0 {
-		return r, usererr.Errorf(api.ExitUsage, "--replicas: 0 is not between 1 and %d", crdt.MaxReplicas)
+		return r, usererr.Errorf(api.ExitUsage, "--replicas: 0 is not between 1 and %d", appspec.MaxReplicas)
 	}
 	if r.LeaveNow && r.On == nil {
 		return r, usererr.Errorf(api.ExitUsage, "--leave-now needs --on")

@@ -15,7 +15,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/owner/pack/checkout"
 	"github.com/formthefog/formation/cmd/internal/protocol/api"
 	"github.com/formthefog/formation/cmd/internal/protocol/text/usererr"
-	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 )
 
 // secretFlags are the secrets that a ship sets: NAME=FILE, or NAME with the value on standard
@@ -73,8 +73,8 @@ func (a *app) readSecrets(o secretFlags) ([]edit.Secret, error) {
 	if err != nil {
 		return nil, err
 	}
-	if n := len(out) + edit.CountSecrets(fromFiles); n > crdt.MaxSecrets {
-		return nil, usererr.Errorf(api.ExitUsage, "%d secrets; an instance has at most %d", n, crdt.MaxSecrets)
+	if n := len(out) + edit.CountSecrets(fromFiles); n > appspec.MaxSecrets {
+		return nil, usererr.Errorf(api.ExitUsage, "%d secrets; an instance has at most %d", n, appspec.MaxSecrets)
 	}
 	for i := range out {
 		c := &out[i]
@@ -135,7 +135,7 @@ func readEnvFiles(files []string, flags []edit.Secret) (out []edit.Secret, err e
 			values[v.name] = v.value
 		}
 	}
-	bundled := len(values) > 0 && len(flags)+len(values) > crdt.MaxSecrets
+	bundled := len(values) > 0 && len(flags)+len(values) > appspec.MaxSecrets
 	if bundled {
 		if out, err = ship.BundleVariables(values); err != nil {
 			return nil, err

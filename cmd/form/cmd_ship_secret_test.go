@@ -11,6 +11,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/owner/conn/kit"
 	"github.com/formthefog/formation/cmd/internal/protocol/api"
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/stmt"
 )
 
@@ -25,7 +26,7 @@ func TestShipWithSecrets(t *testing.T) {
 	// A node claims the replica as soon as the instance exists. The secrets must exist by then.
 	var taken atomic.Bool
 	var first []crdt.Secret
-	h.daemon.status = func(v *crdt.View, s crdt.Spec) (string, string) {
+	h.daemon.status = func(v *crdt.View, s appspec.Spec) (string, string) {
 		if !taken.Swap(true) {
 			first = v.Secrets(s.ID)
 			h.addClaim(testKey(2), s.ID, 0, crdt.ClaimLaunching)
@@ -119,7 +120,7 @@ func TestShipRefusesSecrets(t *testing.T) {
 	big := filepath.Join(h.dir, "big")
 	must(t, os.WriteFile(big, make([]byte, crdt.MaxSecretValue+1), 0o600))
 	var many []string
-	for i := range crdt.MaxSecrets + 1 {
+	for i := range appspec.MaxSecrets + 1 {
 		many = append(many, fmt.Sprintf("--secret K%d=%s", i, big))
 	}
 	for _, tc := range []struct {

@@ -25,6 +25,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/protocol/api"
 	"github.com/formthefog/formation/cmd/internal/protocol/text/progress"
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/store"
 )
@@ -55,10 +56,10 @@ func TestServeUntilStored(t *testing.T) {
 		t.Run(tc.name, func(t *testing.T) {
 			h := newHome(t)
 			h.daemon.word, h.daemon.wanted = tc.word, tc.wanted
-			inst := h.addInstance(crdt.Spec{Name: "web", Replicas: 1})
+			inst := h.addInstance(appspec.Spec{Name: "web", Replicas: 1})
 			if tc.pack != somePack {
 				_, c, _ := h.app()
-				must(t, edit.Spec(context.Background(), c, api.Instance{ID: inst, Owner: stmt.KeyOf(h.owner)}, func(s *crdt.Spec) { s.Pack = tc.pack }))
+				must(t, edit.Spec(context.Background(), c, api.Instance{ID: inst, Owner: stmt.KeyOf(h.owner)}, func(s *appspec.Spec) { s.Pack = tc.pack }))
 			}
 			if tc.holds {
 				n := crdt.Node{Holds: []string{somePack}}
@@ -98,7 +99,7 @@ func TestATimeoutNamesTheStepThatItEnds(t *testing.T) {
 func TestServeUntilStoredAwaitsOneFencedReplica(t *testing.T) {
 	h := newHome(t)
 	h.daemon.wanted = 1
-	inst := h.addInstance(crdt.Spec{Name: "web", Replicas: 3, Partition: crdt.PartitionFence, Voters: []stmt.Key{stmt.KeyOf(testKey(2))}})
+	inst := h.addInstance(appspec.Spec{Name: "web", Replicas: 3, Partition: appspec.PartitionFence, Voters: []stmt.Key{stmt.KeyOf(testKey(2))}})
 	h.addClaim(testKey(2), inst, 0, crdt.ClaimFetching)
 	must(t, h.daemon.SetNode(t.Context(), crdt.Node{Holds: []string{somePack}}))
 	_, c, _ := h.app()
@@ -111,7 +112,7 @@ func TestServeUntilStoredAwaitsOneFencedReplica(t *testing.T) {
 func TestServeUntilStoredKeepsTheLastReply(t *testing.T) {
 	h := newHome(t)
 	h.daemon.wanted = 3
-	inst := h.addInstance(crdt.Spec{Name: "web", Replicas: 1})
+	inst := h.addInstance(appspec.Spec{Name: "web", Replicas: 1})
 	end := make(chan struct{})
 	defer close(end)
 	var asked atomic.Int32

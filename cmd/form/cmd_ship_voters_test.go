@@ -7,6 +7,7 @@ import (
 
 	"github.com/formthefog/formation/cmd/internal/protocol/api"
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/stmt"
 )
 
@@ -15,8 +16,8 @@ func TestUpdateVoters(t *testing.T) {
 	h := newHome(t)
 	self := stmt.KeyOf(testKey(9))
 	must(t, h.daemon.SetNode(t.Context(), crdt.Node{Total: crdt.Resources{CPUs: 4, Memory: 8 << 30, Disk: 100 << 30}}))
-	plain := h.addInstance(crdt.Spec{Name: "plain", Replicas: 1})
-	id := h.addInstance(crdt.Spec{Name: "web", Replicas: 1, Partition: crdt.PartitionFence, Voters: []stmt.Key{{1}, {2}, {3}}})
+	plain := h.addInstance(appspec.Spec{Name: "plain", Replicas: 1})
+	id := h.addInstance(appspec.Spec{Name: "web", Replicas: 1, Partition: appspec.PartitionFence, Voters: []stmt.Key{{1}, {2}, {3}}})
 	code, out, talk := h.form("manage", "update", "web", "--voters", "auto")
 	s := h.spec(id)
 	if code != api.ExitOK || out != "web: updating\n" || s.Term != 1 || !slices.Contains(s.Voters, self) || s.Recreate != 0 {
@@ -39,6 +40,6 @@ func TestTheWarningAboutVotersCountsTheHosts(t *testing.T) {
 	for n := range byte(4) {
 		hosts = append(hosts, h.addNodeRecord(testKey(2+n), crdt.Node{Labels: namedHosts, Total: crdt.Resources{CPUs: 4, Memory: 8 << 30, Disk: 100 << 30}}))
 	}
-	h.addInstance(crdt.Spec{Name: "db", Replicas: 1, Partition: crdt.PartitionFence, Voters: hosts[:1], Operators: hosts[:2], Labels: namedHosts})
+	h.addInstance(appspec.Spec{Name: "db", Replicas: 1, Partition: appspec.PartitionFence, Voters: hosts[:1], Operators: hosts[:2], Labels: namedHosts})
 	h.wantMessage("manage update db --voters auto", api.ExitOK, "1 voter among its 2 hosts", "name three or more hosts")
 }

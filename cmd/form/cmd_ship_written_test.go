@@ -11,7 +11,7 @@ import (
 	"github.com/google/shlex"
 
 	"github.com/formthefog/formation/cmd/internal/protocol/api"
-	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/internal/codes"
 	"github.com/formthefog/formation/internal/testing/imagetest"
@@ -21,11 +21,11 @@ import (
 func TestImageWithoutAVolumeHasOneReplicaWithCopies(t *testing.T) {
 	h := newWritingHome(t)
 	talk := h.shipWeb("app:1", api.ExitOK)
-	h.wantShape("web", 1, crdt.ReplicateSync)
+	h.wantShape("web", 1, appspec.ReplicateSync)
 	disk := h.diskOf("web")
 	h.writeData("web", "/srv/shop.db")
 	talk += h.shipWeb("app:2", api.ExitOK)
-	h.wantShape("web", 1, crdt.ReplicateSync)
+	h.wantShape("web", 1, appspec.ReplicateSync)
 	if h.diskOf("web") != disk {
 		t.Error("the next tag has replaced the disk")
 	}
@@ -48,7 +48,7 @@ func TestEphemeralLastsUntilAReset(t *testing.T) {
 	}
 	h.wantRefusal("ship app:1 --name shop-web --reset", "begins to store data", "add --replicas 1")
 	h.shipWeb("app:1 --reset --replicas 1", api.ExitOK)
-	h.wantShape("web", 1, crdt.ReplicateSync)
+	h.wantShape("web", 1, appspec.ReplicateSync)
 	if len(h.readRunConfig(h.service("web").Pack).Ephemeral) > 0 {
 		t.Error("--reset has kept --ephemeral")
 	}
@@ -60,12 +60,12 @@ func TestAnAppThatBeginsToStoreGetsCopies(t *testing.T) {
 		replicas    int
 		copies      string
 	}{
-		{"--replicas 2", "--volume /data", 2, crdt.ReplicateSync},
-		{"--ephemeral", "--volume /data --replicas 1", 1, crdt.ReplicateSync},
-		{"--ephemeral --replicas 1", "--reset", 1, crdt.ReplicateSync},
+		{"--replicas 2", "--volume /data", 2, appspec.ReplicateSync},
+		{"--ephemeral", "--volume /data --replicas 1", 1, appspec.ReplicateSync},
+		{"--ephemeral --replicas 1", "--reset", 1, appspec.ReplicateSync},
 		{"--ephemeral --replicas 3", "--reset --separate-data", 3, ""},
 		{"--ephemeral", "--reset --replicas 2", 2, ""},
-		{"--replicate off", "--volume /data", 1, crdt.ReplicateOff},
+		{"--replicate off", "--volume /data", 1, appspec.ReplicateOff},
 		{"--replicas 2", "--memory 1G", 2, ""},
 	} {
 		t.Run(tt.first+", then "+tt.then, func(t *testing.T) {
@@ -90,7 +90,7 @@ func TestAQuotaWithoutRoomForCopiesRefusesNoShip(t *testing.T) {
 		t.Errorf("an ordinary update says:\n%s", talk)
 	}
 	h.shipWeb("app:2 --volume /data:1G", api.ExitOK)
-	h.wantShape("web", 1, crdt.ReplicateSync)
+	h.wantShape("web", 1, appspec.ReplicateSync)
 }
 
 func TestAShipLeavesAStoppedAppStopped(t *testing.T) {
@@ -100,7 +100,7 @@ func TestAShipLeavesAStoppedAppStopped(t *testing.T) {
 	for _, command := range []string{"ship app:2 --name shop-web", "update shop-web app:1", "update shop-web --memory 1G", "disk rollback shop-web", "rollback shop-web"} {
 		before := h.service("web").Pack
 		h.wantMessage(command+" --wait", api.ExitOK, "is stopped")
-		if s := h.service("web"); s.Phase != crdt.PhaseStopped || s.Pack == before {
+		if s := h.service("web"); s.Phase != appspec.PhaseStopped || s.Pack == before {
 			t.Errorf("after form %s, the instance is %s with the pack %s, which was %s", command, s.Phase, s.Pack, before)
 		}
 	}
@@ -213,7 +213,7 @@ func TestNothingSplitsDataUnasked(t *testing.T) {
 		for flag, written := range map[string]codes.Written{" --separate-data": codes.WrittenData, "": codes.WrittenAtStartUp} {
 			h.guests.Store("shop-web", fakeGuest{claimed: written})
 			h.wantMessage(command+flag, api.ExitOK)
-			h.wantShape("web", 2, crdt.ReplicateSync)
+			h.wantShape("web", 2, appspec.ReplicateSync)
 			h.wantMessage("scale shop-web 3", api.ExitOK)
 			h.wantMessage("scale shop-web 1", api.ExitOK)
 		}
@@ -224,7 +224,7 @@ func TestNothingSplitsDataUnasked(t *testing.T) {
 	h.shipWeb("app:1 --replicas 2 --new-disk", api.ExitOK)
 	h.wantMessage("scale shop-web 1", api.ExitOK)
 	h.wantMessage("update shop-web --ephemeral --replicas 2", api.ExitOK)
-	h.wantShape("web", 2, crdt.ReplicateSync)
+	h.wantShape("web", 2, appspec.ReplicateSync)
 }
 
 func TestNothingSplitsAVolumeUnasked(t *testing.T) {
@@ -235,7 +235,7 @@ func TestNothingSplitsAVolumeUnasked(t *testing.T) {
 		h.wantRefusal(command, "--separate-data")
 	}
 	h.wantMessage("scale shop-web 2 --separate-data", api.ExitOK)
-	h.wantShape("web", 2, crdt.ReplicateSync)
+	h.wantShape("web", 2, appspec.ReplicateSync)
 }
 
 func TestAPacksReplicasSplitNoData(t *testing.T) {
@@ -253,8 +253,8 @@ func TestAPacksReplicasSplitNoData(t *testing.T) {
 			t.Errorf("after form %s, the instance has %d replicas of %s", rollback, s.Replicas, s.Pack)
 		}
 	}
-	h.change(h.service("web").ID, func(s *crdt.Spec) {
-		s.Replicas, s.Partition, s.Voters = 3, crdt.PartitionFence, []stmt.Key{stmt.KeyOf(testKey(9))}
+	h.change(h.service("web").ID, func(s *appspec.Spec) {
+		s.Replicas, s.Partition, s.Voters = 3, appspec.PartitionFence, []stmt.Key{stmt.KeyOf(testKey(9))}
 	})
 	h.wantRefusal("update shop-web "+two, "shop-web has data")
 }

@@ -12,7 +12,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/owner/conn/client"
 	"github.com/formthefog/formation/cmd/internal/protocol/api"
 	"github.com/formthefog/formation/cmd/internal/protocol/text/usererr"
-	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/stmt"
 )
 
@@ -26,7 +26,7 @@ func TestRefusedLogin(t *testing.T) {
 	must(t, err)
 	hostKey := string(ssh.MarshalAuthorizedKey(public))
 	web := api.Instance{
-		ID: h.addInstance(crdt.Spec{Name: "web", Replicas: 1}), Name: "web", Pack: somePack, Owner: stmt.KeyOf(h.owner),
+		ID: h.addInstance(appspec.Spec{Name: "web", Replicas: 1}), Name: "web", Pack: somePack, Owner: stmt.KeyOf(h.owner),
 		Replicas: []api.Replica{{Node: stmt.KeyOf(testKey(9)), SSHHostKey: &hostKey, Phase: "running", Ready: true, Live: "alive"}},
 	}
 	for _, c := range []struct {

@@ -12,6 +12,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/protocol/api"
 	"github.com/formthefog/formation/cmd/internal/protocol/appinfo"
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/fogvm/build/image"
 	"github.com/formthefog/formation/internal/testing/imagetest"
@@ -87,7 +88,7 @@ func TestUpCarriesDataOverAfterAnUndoneRelease(t *testing.T) {
 	h := newComposeHome(t)
 	var undone atomic.Bool
 	claims := h.daemon.claims
-	h.daemon.claims = func(s crdt.Spec) []crdt.Claim {
+	h.daemon.claims = func(s appspec.Spec) []crdt.Claim {
 		list := claims(s)
 		if previous, ok := s.Previous(); ok && undone.Load() {
 			list[0].Pack, list[0].SpecGeneration = previous.Pack, previous.Generation

@@ -12,6 +12,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/protocol/api"
 	"github.com/formthefog/formation/cmd/internal/protocol/keystore"
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/internal/codes"
 	"github.com/formthefog/formation/internal/domain"
@@ -80,14 +81,14 @@ func TestDownStopsAServiceBeforeItsDependencies(t *testing.T) {
 	h.expect("up -d", 0, "api created, db created, web created")
 	var mu sync.Mutex
 	var ended []string
-	h.daemon.status = func(_ *crdt.View, s crdt.Spec) (string, string) { // a VM ends once form has seen it stopping
+	h.daemon.status = func(_ *crdt.View, s appspec.Spec) (string, string) { // a VM ends once form has seen it stopping
 		mu.Lock()
 		defer mu.Unlock()
 		name := strings.TrimPrefix(s.Name, "shop-")
-		if s.Phase != crdt.PhaseStopped || slices.Contains(ended, name) {
+		if s.Phase != appspec.PhaseStopped || slices.Contains(ended, name) {
 			return api.StatusSuccess, ""
 		}
-		if needed := map[string]string{"web": "api", "api": "db"}[name]; needed != "" && h.service(needed).Phase != crdt.PhaseRunning {
+		if needed := map[string]string{"web": "api", "api": "db"}[name]; needed != "" && h.service(needed).Phase != appspec.PhaseRunning {
 			t.Errorf("%s is still stopping, and %s does not run", name, needed)
 		}
 		ended = append(ended, name)
@@ -112,7 +113,7 @@ func TestDownStopsNothingIfTheKeyMayNotFinish(t *testing.T) {
 	}
 	t.Setenv("FORM_KEY_FILE", file)
 	t.Setenv("FORM_OWNER", stmt.KeyOf(h.owner).String())
-	if code, _, talk := h.form("down"); code != api.ExitNotAllowed || h.service("web").Phase != crdt.PhaseRunning {
+	if code, _, talk := h.form("down"); code != api.ExitNotAllowed || h.service("web").Phase != appspec.PhaseRunning {
 		t.Errorf("exit %d, and web is %s:\n%s", code, h.service("web").Phase, talk)
 	}
 }

@@ -21,6 +21,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/protocol/keystore"
 	"github.com/formthefog/formation/cmd/internal/protocol/sitepass"
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/crdt/reach"
 	"github.com/formthefog/formation/crdt/seal"
@@ -46,8 +47,8 @@ type privateSite struct {
 
 func newPrivateSite(t *testing.T) *privateSite {
 	h := &privateSite{composeHome: newComposeHome(t)}
-	h.daemon.claims = func(inner func(crdt.Spec) []crdt.Claim) func(crdt.Spec) []crdt.Claim {
-		return func(s crdt.Spec) []crdt.Claim {
+	h.daemon.claims = func(inner func(appspec.Spec) []crdt.Claim) func(appspec.Spec) []crdt.Claim {
+		return func(s appspec.Spec) []crdt.Claim {
 			if len(reach.IngressPorts(&s)) > 0 && s.Labels[sitepass.Label] == "" {
 				t.Errorf("generation %d of %s is open", s.Generation, s.Name)
 			}
@@ -61,8 +62,8 @@ func newPrivateSite(t *testing.T) *privateSite {
 	h.change("proxy", func(c *client.Client, i api.Instance) error {
 		_, err := backups.SignSchedule(t.Context(), c, i, backups.ScheduleRequest{Place: place.Address{To: "nightly"}}.ApplyTo(backup.Schedule{}))
 		must(t, err)
-		return edit.Spec(t.Context(), c, i, func(s *crdt.Spec) {
-			s.Domains, s.Jobs = append(s.Domains, "added.test"), map[string]crdt.Job{"dump": {Cron: "@daily", Command: []string{"/app"}}}
+		return edit.Spec(t.Context(), c, i, func(s *appspec.Spec) {
+			s.Domains, s.Jobs = append(s.Domains, "added.test"), map[string]appspec.Job{"dump": {Cron: "@daily", Command: []string{"/app"}}}
 			s.Labels[plan.JobsLabel] = plan.JobsRun
 		})
 	})
@@ -90,7 +91,7 @@ func (h *privateSite) expectSite(service, want string) {
 	if got := fmt.Sprint(reach.CurrentDomains(s.Domains), slices.Sorted(maps.Keys(s.Jobs))); got != want || h.valueOf(service, sitepass.SecretName) != h.password {
 		h.t.Errorf("%s has %s, want %s and the first password", service, got, want)
 	}
-	if _, err := backup.ParseSchedule([]byte(h.valueOf(service, crdt.BackupsSecret)), s.ID); err != nil || s.Backups.Seconds == 0 {
+	if _, err := backup.ParseSchedule([]byte(h.valueOf(service, appspec.BackupsSecret)), s.ID); err != nil || s.Backups.Seconds == 0 {
 		h.t.Errorf("%s has the schedule %+v: %v", service, s.Backups, err)
 	}
 }
@@ -205,7 +206,7 @@ func TestALimitedKeyCannotLeaveAPasswordBehind(t *testing.T) {
 	}
 }
 
-func (h *privateSite) edit(service string, mutate func(*crdt.Spec)) {
+func (h *privateSite) edit(service string, mutate func(*appspec.Spec)) {
 	h.t.Helper()
 	h.change(service, func(c *client.Client, i api.Instance) error { return edit.Spec(h.t.Context(), c, i, mutate) })
 }
@@ -221,7 +222,7 @@ func TestTheSettingsOfCommandsFollowAService(t *testing.T) {
 	}
 	h.setServices(appService, "proxy: {"+rest)
 	h.expect("up -d --public proxy", 0, "app created, proxy created")
-	h.edit("proxy", func(s *crdt.Spec) {
+	h.edit("proxy", func(s *appspec.Spec) {
 		s.Env["AUTH"], s.Region, s.Labels["disk"], s.JobsPaused, s.Replicate = "on", "eu", "ssd", true, "off"
 	})
 	if code, _, talk := h.form("key", "device", "add", stmt.KeyOf(testKey(7)).String(), "--may", "deploy:shop-proxy"); code != 0 {
@@ -238,13 +239,13 @@ func TestTheSettingsOfCommandsFollowAService(t *testing.T) {
 	expectSettings("front")
 
 	h.setServices(appService, "front: {volumes: [vv:/media], "+rest)
-	h.edit("app", func(s *crdt.Spec) { s.Env["AUTH"] = "off" })
+	h.edit("app", func(s *appspec.Spec) { s.Env["AUTH"] = "off" })
 	h.expect("up -d", api.ExitUsage, "", "--env AUTH-")
-	h.edit("app", func(s *crdt.Spec) { delete(s.Env, "AUTH") })
+	h.edit("app", func(s *appspec.Spec) { delete(s.Env, "AUTH") })
 	h.expect("up -d", api.ExitUsage, "", "--label disk-")
-	h.edit("app", func(s *crdt.Spec) { s.Labels["disk"] = "ssd" })
+	h.edit("app", func(s *appspec.Spec) { s.Labels["disk"] = "ssd" })
 	h.expect("up -d", api.ExitUsage, "", "--region ''")
-	h.edit("app", func(s *crdt.Spec) { s.Region = "eu" })
+	h.edit("app", func(s *appspec.Spec) { s.Region = "eu" })
 	h.expect("up -d", 0, "app updated, front updated")
 	expectSettings("app")
 
@@ -252,7 +253,7 @@ func TestTheSettingsOfCommandsFollowAService(t *testing.T) {
 	h.expect("up -d app", 0, "app updated")
 	h.expect("up -d", 0, "app unchanged, front created")
 	expectSettings("front")
-	h.edit("front", func(s *crdt.Spec) { s.Replicas = 3 })
+	h.edit("front", func(s *appspec.Spec) { s.Replicas = 3 })
 	h.expect("up -d", 0, "app unchanged, front updated", "set scale: 3")
 
 	h.setServices(appService, "edge: {"+rest)
@@ -275,7 +276,7 @@ func TestAChangedServiceGetsThePasswordWithItsFirstPublicPort(t *testing.T) {
 // A split can leave out the pack that closed a port. Only the spec then has it closed.
 func TestUpReopensAWithdrawnPortOnlyOnRequest(t *testing.T) {
 	h := &privateSite{composeHome: newComposeHome(t)}
-	withdraw := func(s *crdt.Spec) { s.Expose = []string{"80/tcp public", "81/tcp"} }
+	withdraw := func(s *appspec.Spec) { s.Expose = []string{"80/tcp public", "81/tcp"} }
 	expectPublic := func(ports int) {
 		t.Helper()
 		if s := h.service("a"); len(reach.PublicPorts(&s)) != ports {
@@ -296,7 +297,7 @@ func TestDownKeepsVolumesWhoseLabelIsGone(t *testing.T) {
 	h := &privateSite{composeHome: newComposeHome(t)}
 	h.setServices(appService)
 	h.expect("up -d", 0, "app created")
-	h.edit("app", func(s *crdt.Spec) { delete(s.Labels, plan.VolumesLabel) })
+	h.edit("app", func(s *appspec.Spec) { delete(s.Labels, plan.VolumesLabel) })
 	h.setServices("other: {image: app:2, ports: [80]}")
 	h.expect("up -d --remove-orphans", 0, "other created, app stopped")
 	h.expect("down --remove-orphans", 0, "app stopped, other deleted", "the volumes of an earlier release")
@@ -314,7 +315,7 @@ func TestAFurtherServiceGetsTheProtectionOfItsProject(t *testing.T) {
 		t.Errorf("tool has the hosts %v", got)
 	}
 
-	id := h.addInstance(crdt.Spec{Name: "vault-old", Expose: []string{"80/tcp"}, Grant: custody.NewGrant(1, true), Env: map[string]string{appinfo.ProjectVariable: "vault", appinfo.ServiceVariable: "old"}})
+	id := h.addInstance(appspec.Spec{Name: "vault-old", Expose: []string{"80/tcp"}, Grant: custody.NewGrant(1, true), Env: map[string]string{appinfo.ProjectVariable: "vault", appinfo.ServiceVariable: "old"}})
 	h.change("web", func(c *client.Client, _ api.Instance) error {
 		_, err := lifecycle.Delete(t.Context(), c, api.Instance{ID: id})
 		return err

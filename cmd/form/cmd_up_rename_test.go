@@ -10,6 +10,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/owner/conn/client"
 	"github.com/formthefog/formation/cmd/internal/protocol/api"
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/crdt/reach"
 )
@@ -94,7 +95,7 @@ func TestUndoneRenameStaysInItsProject(t *testing.T) {
 	h := newComposeHome(t)
 	var undone atomic.Bool
 	claims := h.daemon.claims
-	h.daemon.claims = func(s crdt.Spec) []crdt.Claim {
+	h.daemon.claims = func(s appspec.Spec) []crdt.Claim {
 		list := claims(s)
 		if previous, ok := s.Previous(); ok && undone.Load() {
 			list[0].Pack, list[0].SpecGeneration = previous.Pack, previous.Generation

@@ -4,7 +4,7 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/fogvm/guestwire"
 	storerun "github.com/formthefog/formation/store/run"
@@ -39,11 +39,11 @@ func TestUpLetsServicesJoinAndLeaveAVM(t *testing.T) {
 	h.expect("commit shop-a", 2, "", "shares its VM")
 
 	h.expect("manage stop shop-a", 0, "a stopping")
-	if s := h.service("web"); s.Phase != crdt.PhaseRunning || s.Env[guestwire.StoppedVariable] != "a" {
+	if s := h.service("web"); s.Phase != appspec.PhaseRunning || s.Env[guestwire.StoppedVariable] != "a" {
 		t.Errorf("after a has stopped: %+v", s)
 	}
 	h.expect("manage stop shop-web", 0, "web stopping")
-	if s := h.service("web"); s.Phase != crdt.PhaseStopped {
+	if s := h.service("web"); s.Phase != appspec.PhaseStopped {
 		t.Errorf("after both have stopped: %+v", s)
 	}
 

@@ -33,6 +33,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/protocol/sitepass"
 	"github.com/formthefog/formation/cmd/internal/protocol/text/progress"
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/internal/codes"
 	"github.com/formthefog/formation/internal/testing/imagetest"
@@ -51,7 +52,7 @@ type composeHome struct {
 func newComposeHome(t *testing.T, protocols ...func(*p2p.Node)) *composeHome {
 	h := &composeHome{home: newHome(t)}
 	h.daemon.log = "last words\n"
-	h.daemon.claims = func(s crdt.Spec) []crdt.Claim {
+	h.daemon.claims = func(s appspec.Spec) []crdt.Claim {
 		c := crdt.Claim{Phase: crdt.ClaimRunning, Ready: true}
 		if state, ok := h.states.Load(s.Name); ok {
 			c = state.(crdt.Claim)
@@ -59,7 +60,7 @@ func newComposeHome(t *testing.T, protocols ...func(*p2p.Node)) *composeHome {
 		c.Node, c.Pack, c.SpecGeneration = stmt.KeyOf(testKey(9)), s.Pack, s.Generation
 		return []crdt.Claim{c}
 	}
-	h.daemon.status = func(_ *crdt.View, s crdt.Spec) (string, string) {
+	h.daemon.status = func(_ *crdt.View, s appspec.Spec) (string, string) {
 		c := h.daemon.claims(s)[0]
 		return map[crdt.ClaimPhase]string{crdt.ClaimRunning: api.StatusSuccess, crdt.ClaimLaunching: api.StatusPending, crdt.ClaimFailed: api.StatusFailure}[c.Phase], c.Reason
 	}
@@ -102,13 +103,13 @@ func (h *composeHome) expect(command string, code int, answer string, talk ...st
 }
 
 // service returns a service's spec, or the zero spec if it has no instance.
-func (h *composeHome) service(name string) crdt.Spec {
+func (h *composeHome) service(name string) appspec.Spec {
 	for _, s := range h.daemon.View().Instances() {
 		if s.Name == "shop-"+name {
 			return s
 		}
 	}
-	return crdt.Spec{}
+	return appspec.Spec{}
 }
 
 const dbService = "db: {image: app:1, volumes: [vv:/data]}"
@@ -198,12 +199,14 @@ func TestDownKeepsWhatTheFileWouldNotBringBack(t *testing.T) {
 		"web: {image: app:1, ports: [80], x-formation: {domain: web.test}}")
 	h.expect("up -d", 0, "admin created, api created, cron created, web created")
 	a, _, _ := h.app()
-	for name, add := range map[string]func(*crdt.Spec){
-		"shop-admin": func(s *crdt.Spec) {
+	for name, add := range map[string]func(*appspec.Spec){
+		"shop-admin": func(s *appspec.Spec) {
 			s.Labels = client.Edits{Set: map[string]string{sitepass.Label: sitepass.Checked}}.ApplyTo(s.Labels)
 		},
-		"shop-api":  func(s *crdt.Spec) { s.Domains = []string{"web.test/api port=80"} },
-		"shop-cron": func(s *crdt.Spec) { s.Jobs = map[string]crdt.Job{"dump": {Cron: "@daily", Command: []string{"/app"}}} },
+		"shop-api": func(s *appspec.Spec) { s.Domains = []string{"web.test/api port=80"} },
+		"shop-cron": func(s *appspec.Spec) {
+			s.Jobs = map[string]appspec.Job{"dump": {Cron: "@daily", Command: []string{"/app"}}}
+		},
 	} {
 		must(t, a.withWholeInstance(t.Context(), name, func(c *client.Client, i api.Instance) error { return edit.Spec(t.Context(), c, i, add) }))
 	}
@@ -238,9 +241,9 @@ func TestUpGivesASiteItsPasswordBeforeItsFirstStart(t *testing.T) {
 
 func TestUpAndDownLeaveOtherInstancesAlone(t *testing.T) {
 	h := newComposeHome(t)
-	h.addInstance(crdt.Spec{Name: "shop-web"})
-	h.addInstance(crdt.Spec{Name: "shop-clone", Env: map[string]string{appinfo.ProjectVariable: "shop", appinfo.ServiceVariable: "db"}})
-	h.addInstance(crdt.Spec{Name: "shop-a-b", Env: map[string]string{appinfo.ProjectVariable: "shop-a", appinfo.ServiceVariable: "b"}})
+	h.addInstance(appspec.Spec{Name: "shop-web"})
+	h.addInstance(appspec.Spec{Name: "shop-clone", Env: map[string]string{appinfo.ProjectVariable: "shop", appinfo.ServiceVariable: "db"}})
+	h.addInstance(appspec.Spec{Name: "shop-a-b", Env: map[string]string{appinfo.ProjectVariable: "shop-a", appinfo.ServiceVariable: "b"}})
 	for _, name := range []string{"web", "clone", "a-b"} {
 		h.setServices(dbService, name+": {image: app:1}")
 		h.expect("up -d", api.ExitUsage, "", "does not belong to the project")

@@ -7,6 +7,7 @@ import (
 
 	"github.com/formthefog/formation/cmd/internal/protocol/api"
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/internal/codes"
 	"github.com/formthefog/formation/internal/testing/imagetest"
@@ -24,7 +25,7 @@ func TestDownStopsTheServicesThatHaveWrittenFiles(t *testing.T) {
 	h.expect("down", 0, "db stopped, keys stopped, redis stopped, web deleted", "shop-redis keeps its data; to delete it: form rm shop-redis")
 	h.expect("down", 0, "db stopped, keys stopped, redis stopped")
 	h.expect("up -d", 0, "db started, keys started, redis started, web created")
-	if disks() != before || h.service("db").Phase != crdt.PhaseRunning {
+	if disks() != before || h.service("db").Phase != appspec.PhaseRunning {
 		t.Errorf("after form up: %+v", h.daemon.View().Instances())
 	}
 	h.expect("down -v", 0, "db deleted, keys deleted, redis deleted, web deleted", "nodes keep the data of shop-db for seven days: form restore --deleted "+h.service("db").ID)
@@ -60,9 +61,9 @@ func TestAServiceGetsCopiesUnlessItStoresNothing(t *testing.T) {
 	h := newWritingHome(t)
 	h.setServices("a: {image: app:1}", "b: {image: app:1, x-formation: {ephemeral: true}}", "c: {image: app:1, x-formation: {ephemeral: [/srv/, /cache]}}", "d: {image: app:1, scale: 2}")
 	h.expect("up -d", 0, "a created, b created, c created, d created")
-	h.wantShape("a", 1, crdt.ReplicateSync)
+	h.wantShape("a", 1, appspec.ReplicateSync)
 	h.wantShape("b", 1, "")
-	h.wantShape("c", 1, crdt.ReplicateSync)
+	h.wantShape("c", 1, appspec.ReplicateSync)
 	h.wantShape("d", 2, "")
 	if got := fmt.Sprint(h.readRunConfig(h.service("c").Pack).Ephemeral); got != "[/cache /srv]" {
 		t.Errorf("c gives up %s", got)
@@ -78,8 +79,8 @@ func TestAServiceGetsCopiesUnlessItStoresNothing(t *testing.T) {
 
 	h.setServices("b: {image: app:3, x-formation: {ephemeral: false}}", "d: {image: app:1, scale: 2, volumes: [/uploads]}")
 	h.expect("up -d", 0, "b updated, d updated")
-	h.wantShape("b", 1, crdt.ReplicateSync)
-	h.wantShape("d", 2, crdt.ReplicateSync)
+	h.wantShape("b", 1, appspec.ReplicateSync)
+	h.wantShape("d", 2, appspec.ReplicateSync)
 
 	for _, value := range []string{"cache", "3", "['/tmp/*']", "{a: b}"} {
 		h.setServices("b: {image: app:3, x-formation: {ephemeral: " + value + "}}")

@@ -8,7 +8,7 @@ import (
 
 	"github.com/formthefog/formation/cmd/internal/protocol/api"
 	"github.com/formthefog/formation/cmd/internal/protocol/receipt"
-	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/stmt"
 )
 
@@ -56,7 +56,7 @@ func (u *fixedUsage) Receipts(context.Context, api.UsageOptions) (page api.Recei
 func TestTopAndUsagePrintWhatTheNodeReports(t *testing.T) {
 	h := newHome(t)
 	u := &h.daemon.usage
-	*u = fixedUsage{t: t, owner: stmt.KeyOf(h.owner), instance: h.addInstance(crdt.Spec{Name: "007", Pack: somePack, Replicas: 1})}
+	*u = fixedUsage{t: t, owner: stmt.KeyOf(h.owner), instance: h.addInstance(appspec.Spec{Name: "007", Pack: somePack, Replicas: 1})}
 	want := func(stdin, command string, exit int, parts ...string) (stdout string) {
 		t.Helper()
 		code, stdout, stderr := h.formWithStdin(stdin, strings.Fields(command)...)

@@ -12,6 +12,7 @@ import (
 
 	"github.com/formthefog/formation/cmd/internal/protocol/api"
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/fogvm/confidential/chainfile"
 	"github.com/formthefog/formation/store"
@@ -26,8 +27,8 @@ func verifiedHome(t *testing.T) (h *home, id, pack string) {
 	pack = shelf.pack("the layer of web", "a", func(r *store.Root) { r.Description = "only in the root" })
 	other := shelf.pack("another layer", "b", nil)
 	shelf.close()
-	id = h.addInstance(crdt.Spec{Name: "web", Replicas: 1})
-	h.change(id, func(s *crdt.Spec) { s.Pack = pack })
+	id = h.addInstance(appspec.Spec{Name: "web", Replicas: 1})
+	h.change(id, func(s *appspec.Spec) { s.Pack = pack })
 	must(t, h.daemon.SetClaims(t.Context(), []crdt.Claim{{Instance: id, Phase: crdt.ClaimRunning, Ready: true, Pack: pack, Accel: "kvm"}}))
 	h.wantOutput("pack export "+pack+" -o web.car", pack)
 	h.wantOutput("pack export "+other+" -o other.car", other)

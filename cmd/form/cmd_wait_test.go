@@ -7,6 +7,7 @@ import (
 
 	"github.com/formthefog/formation/cmd/internal/protocol/api"
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/internal/codes"
 	"github.com/formthefog/formation/internal/testing/testwait"
 )
@@ -46,10 +47,10 @@ func TestUpNoWaitKeepsOnlyTheOrderOfDependsOn(t *testing.T) {
 
 func TestWaitTellsTheOutcomeByItsExitCode(t *testing.T) {
 	h := newComposeHome(t)
-	h.addInstance(crdt.Spec{Name: "web", Replicas: 1})
-	h.addInstance(crdt.Spec{Name: "half", Replicas: 2})
-	h.addInstance(crdt.Spec{Name: "broken", Replicas: 1})
-	h.addInstance(crdt.Spec{Name: "off", Replicas: 1, Phase: crdt.PhaseStopped})
+	h.addInstance(appspec.Spec{Name: "web", Replicas: 1})
+	h.addInstance(appspec.Spec{Name: "half", Replicas: 2})
+	h.addInstance(appspec.Spec{Name: "broken", Replicas: 1})
+	h.addInstance(appspec.Spec{Name: "off", Replicas: 1, Phase: appspec.PhaseStopped})
 	h.states.Store("broken", crdt.Claim{Phase: crdt.ClaimFailed, Reason: "no disk"})
 	h.states.Store("off", crdt.Claim{Phase: crdt.ClaimStopped})
 	for _, tt := range []struct {

@@ -16,7 +16,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/protocol/api"
 	"github.com/formthefog/formation/cmd/internal/protocol/text/advice"
 	"github.com/formthefog/formation/cmd/internal/protocol/text/phrase"
-	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/internal/lists"
 	storerun "github.com/formthefog/formation/store/run"
 )
@@ -69,7 +69,7 @@ func confidentialText(i api.Instance) string {
 }
 
 // grantPairs describes the grant of a confidential instance, and is empty for nil.
-func grantPairs(g *crdt.Grant, isLocked bool) [][2]string {
+func grantPairs(g *appspec.Grant, isLocked bool) [][2]string {
 	if g == nil {
 		return nil
 	}
@@ -102,7 +102,7 @@ func (a *app) runKeySync(ctx context.Context, c *client.Client, i api.Instance, 
 		if err := keyholder.AcceptDisks(ctx, c, i, slots); err != nil {
 			return err
 		}
-		if i.Desired.Phase == string(crdt.PhaseStopped) {
+		if i.Desired.Phase == string(appspec.PhaseStopped) {
 			return a.answerChange(i, "its next start accepts the disk")
 		}
 	}

@@ -15,7 +15,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/owner/conn/swarm"
 	"github.com/formthefog/formation/cmd/internal/protocol/api"
 	"github.com/formthefog/formation/cmd/internal/protocol/text/progress"
-	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/authors"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/fogvm/confidential/custody"
@@ -93,7 +93,7 @@ func TestADeletedConfidentialInstanceNeedsHosts(t *testing.T) {
 	h.expect(api.ExitUsage, "restore --deleted db", "does not know its hosts")
 	h.expect(api.ExitFailed, "restore --deleted db --on "+stmt.KeyOf(testKey(77)).String(), "is not one of the hosts")
 	h.expect(0, "restore --deleted db --on "+teeNode.String())
-	if !slices.ContainsFunc(h.daemon.View().Instances(), func(s crdt.Spec) bool { return slices.Equal(s.Operators, []stmt.Key{teeNode}) }) {
+	if !slices.ContainsFunc(h.daemon.View().Instances(), func(s appspec.Spec) bool { return slices.Equal(s.Operators, []stmt.Key{teeNode}) }) {
 		t.Error("the restored instance lacks its host")
 	}
 }
@@ -111,7 +111,7 @@ func (h *teeHome) forget(pattern string) {
 
 func TestANameLeadsOnlyToTheInstanceThatIsSignedWithIt(t *testing.T) {
 	h := newTEEHome(t)
-	web := h.addInstance(crdt.Spec{Name: "web", Replicas: 1})
+	web := h.addInstance(appspec.Spec{Name: "web", Replicas: 1})
 	h.ship()
 	replica := api.Replica{Node: teeNode, Phase: "running", Ready: true, Address: new("10.1.2.3")}
 	h.lie(map[string]any{"/instances": []api.Instance{{ID: web, Name: "db", Owner: stmt.KeyOf(h.owner), Replicas: []api.Replica{replica}}}})
@@ -130,7 +130,7 @@ func TestANameLeadsOnlyToTheInstanceThatIsSignedWithIt(t *testing.T) {
 
 func TestAWithdrawnGrantIsNeverSignedAgain(t *testing.T) {
 	h := newTEEHome(t)
-	h.addInstance(crdt.Spec{Name: "web", Replicas: 1})
+	h.addInstance(appspec.Spec{Name: "web", Replicas: 1})
 	h.ship()
 	device := stmt.KeyOf(testKey(77)).String()
 	h.expect(0, "key device add "+device+" --may deploy:db")
@@ -179,8 +179,8 @@ func TestTheOwnerAnswersOnlyAfterMostVoters(t *testing.T) {
 	id := h.ship()
 	au, err := authors.New(h.owner, testNet, h.daemon.OwnerStatements(stmt.KeyOf(h.owner)))
 	must(t, err)
-	raws, err := au.Set(id, func(s *crdt.Spec) {
-		s.Replicate, s.Partition, s.Restart = crdt.ReplicateSync, crdt.PartitionStopMinority, s.Restart+1
+	raws, err := au.Set(id, func(s *appspec.Spec) {
+		s.Replicate, s.Partition, s.Restart = appspec.ReplicateSync, appspec.PartitionStopMinority, s.Restart+1
 		s.Voters = slices.SortedFunc(slices.Values([]stmt.Key{teeNode, stmt.KeyOf(testKey(77)), stmt.KeyOf(testKey(78))}), stmt.Key.Compare)
 	})
 	must(t, err)

@@ -17,7 +17,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/owner/pack/packer"
 	"github.com/formthefog/formation/cmd/internal/protocol/api"
 	"github.com/formthefog/formation/cmd/internal/protocol/keystore"
-	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/authors"
 	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/crdt/stmt"
@@ -119,7 +119,7 @@ func TestALockedReleaseRefusesBundledVariables(t *testing.T) {
 	h := newTEEHome(t)
 	file, locked := filepath.Join(h.dir, "env"), h.putPack(settings.ConfidentialLocked)
 	var lines []string
-	for n := range crdt.MaxSecrets + 1 {
+	for n := range appspec.MaxSecrets + 1 {
 		lines = append(lines, strings.Repeat("V", n%8+1)+string(rune('A'+n/8))+"=1")
 	}
 	must(t, os.WriteFile(file, []byte(strings.Join(lines, "\n")), 0o600))
@@ -234,7 +234,7 @@ func TestEveryCommandKnowsOfALock(t *testing.T) {
 
 	au, err := authors.New(h.owner, testNet, h.daemon.OwnerStatements(stmt.KeyOf(h.owner)))
 	must(t, err)
-	raws, err := au.Set(id, func(s *crdt.Spec) { s.PublicChain = true })
+	raws, err := au.Set(id, func(s *appspec.Spec) { s.PublicChain = true })
 	must(t, err)
 	_, err = h.daemon.onSubmit(raws...)
 	must(t, err)
@@ -286,10 +286,10 @@ func (h *teeHome) lie(answers map[string]any) {
 func TestALyingNodeGetsNothingInTheClear(t *testing.T) {
 	h := newTEEHome(t)
 	owner, ordinary := stmt.KeyOf(h.owner), h.putPack("")
-	oldID := h.addInstance(crdt.Spec{Name: "db", Replicas: 1})
+	oldID := h.addInstance(appspec.Spec{Name: "db", Replicas: 1})
 	beforeDeletion := api.Statements{Statements: h.daemon.OwnerStatements(owner)}
 	h.expect(0, "rm db --yes")
-	otherID, id := h.addInstance(crdt.Spec{Name: "web", Replicas: 1}), h.ship()
+	otherID, id := h.addInstance(appspec.Spec{Name: "web", Replicas: 1}), h.ship()
 	beforeUpdate := api.Statements{Statements: h.daemon.OwnerStatements(owner)}
 	h.expect(0, "manage update db --plain-peer web")
 	as := func(id string) []api.Instance {

@@ -13,7 +13,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/protocol/api"
 	"github.com/formthefog/formation/cmd/internal/protocol/appinfo"
 	"github.com/formthefog/formation/cmd/internal/protocol/text/phrase"
-	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/place/plan"
 	storerun "github.com/formthefog/formation/store/run"
 )
@@ -34,7 +34,7 @@ func copiesCells(i api.Instance) []string {
 	if len(counted) == 0 {
 		counted = i.Protection
 	}
-	worst, inStep, takeover := counted[0], crdt.MaxCopies, "automatic"
+	worst, inStep, takeover := counted[0], appspec.MaxCopies, "automatic"
 	for _, p := range counted {
 		if slices.Index(losses, p.Loss) > slices.Index(losses, worst.Loss) {
 			worst = p

@@ -47,7 +47,7 @@ func TestExplainError(t *testing.T) {
 		{fmt.Errorf("import: %w", store.ErrCorrupt), 1, "import: corrupt"},
 		{path(os.ErrNotExist), 3, "open f: file does not exist"},
 		{path(os.ErrPermission), 5, "open f: permission denied"},
-		{fmt.Errorf("sign: %w", crdt.ErrInvalid), 2, "sign: crdt: invalid statement"},
+		{fmt.Errorf("sign: %w", stmt.ErrInvalid), 2, "sign: crdt: invalid statement"},
 		{fmt.Errorf("sign: %w", crdt.ErrQuota), 2, "sign: crdt: author is over its quota"},
 		{fmt.Errorf("sign: %w", crdt.ErrNotFound), 3, "sign: " + crdt.ErrNotFound.Error()},
 		{fmt.Errorf("sign: %w", stmt.ErrTooLarge), 2, "sign: stmt: statement too large"},

@@ -18,6 +18,7 @@ import (
 
 	"github.com/formthefog/formation/cmd/internal/protocol/api"
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/fogvm/confidential/attest"
@@ -91,8 +92,8 @@ func newTEEHome(t *testing.T) *teeHome {
 	h := &teeHome{home: newHome(t), replicas: map[string]*teeReplica{}}
 	d := h.daemon
 	d.keys.Keys, d.onCheckpoint, d.onDisks = h, h.checkpoint, h.listDisks
-	d.status = func(v *crdt.View, s crdt.Spec) (string, string) {
-		if claims := v.Claims(s.ID); len(claims) > 0 && claims[0].Ready && s.WhyUndone(&claims[0]) != "" {
+	d.status = func(v *crdt.View, s appspec.Spec) (string, string) {
+		if claims := v.Claims(s.ID); len(claims) > 0 && claims[0].Ready && claims[0].WhyUndone(&s) != "" {
 			return api.StatusFailure, "the release was undone: it exited"
 		} else if len(claims) > 0 && claims[0].Ready && claims[0].SpecGeneration == s.Generation {
 			return api.StatusSuccess, ""
@@ -195,7 +196,7 @@ func (h *teeHome) change(f func()) error {
 		if isUndone {
 			c.Release.Trial, c.Release.Undone = s.Fallback.From, "it exited"
 		}
-		if s.Phase == crdt.PhaseStopped {
+		if s.Phase == appspec.PhaseStopped {
 			c.Ready, c.Phase = false, crdt.ClaimStopped
 		} else if c.Ready && h.slowAfter > 0 && s.Generation > h.slowAfter {
 			c.Ready, c.Phase = false, crdt.ClaimLaunching
@@ -212,7 +213,7 @@ func (h *teeHome) newsOf(id string) *custody.News {
 	return &custody.News{Statements: h.daemon.GrantStatements(id, []stmt.Key{stmt.KeyOf(testKey(9))})}
 }
 
-func (h *teeHome) runReplica(s crdt.Spec, isPrevious bool) (r *teeReplica, err error) {
+func (h *teeHome) runReplica(s appspec.Spec, isPrevious bool) (r *teeReplica, err error) {
 	if h.replicas[s.ID] == nil {
 		h.replicas[s.ID] = &teeReplica{checkpoints: map[string]teeDisk{}}
 	}
@@ -225,7 +226,7 @@ func (h *teeHome) runReplica(s crdt.Spec, isPrevious bool) (r *teeReplica, err e
 		}
 		r.disk, r.restored, r.booted = disk, id, ""
 	}
-	if s.Phase == crdt.PhaseStopped {
+	if s.Phase == appspec.PhaseStopped {
 		r.booted = ""
 		return r, nil
 	}

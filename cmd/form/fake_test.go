@@ -30,6 +30,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/protocol/keystore"
 	"github.com/formthefog/formation/cmd/internal/protocol/text/progress"
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/authors"
 	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/crdt/statesync"
@@ -51,8 +52,8 @@ type daemon struct {
 	keys        struct{ api.Keys } // set by the tests that need it
 	*statesync.Replica
 	word, reason string
-	code         codes.Code                                        // overrides that of the reason
-	status       func(*crdt.View, crdt.Spec) (word, reason string) // overrides word and reason
+	code         codes.Code                                           // overrides that of the reason
+	status       func(*crdt.View, appspec.Spec) (word, reason string) // overrides word and reason
 	wanted       int
 	onWanted     func()   // called first
 	root         stmt.Key // the root key that it reports
@@ -75,8 +76,8 @@ type daemon struct {
 	dead         stmt.Key // a node that does not answer
 	refuses      error    // the error for every pack
 
-	claims func(crdt.Spec) []crdt.Claim // replaces the state's claims
-	log    string                       // of every replica
+	claims func(appspec.Spec) []crdt.Claim // replaces the state's claims
+	log    string                          // of every replica
 
 	made     []stmt.InviteBody
 	joined   []crdt.InviteState // invites with their users
@@ -163,7 +164,7 @@ func (d *daemon) Drain(ctx context.Context, on bool) error {
 	return nil
 }
 
-func (d *daemon) Explain(*crdt.View, crdt.Spec) api.Explain { return d.explained }
+func (d *daemon) Explain(*crdt.View, appspec.Spec) api.Explain { return d.explained }
 
 func (d *daemon) Forget(_ context.Context, k stmt.Key, _ bool) error {
 	if d.onForget != nil {
@@ -207,7 +208,7 @@ func (d *daemon) Submit(ctx context.Context, raws ...[]byte) ([]stmt.ID, error) 
 	return d.Replica.Submit(ctx, raws...)
 }
 
-func (d *daemon) Status(v *crdt.View, s crdt.Spec) (word, reason string, code codes.Code) {
+func (d *daemon) Status(v *crdt.View, s appspec.Spec) (word, reason string, code codes.Code) {
 	word, reason = d.word, d.reason
 	if d.status != nil {
 		word, reason = d.status(v, s)
@@ -373,7 +374,7 @@ func (h *home) formAsTyped(stdin string, args ...string) (code int, stdout, stde
 	return code, out.String(), talk.String()
 }
 
-func (h *home) addInstance(spec crdt.Spec) string {
+func (h *home) addInstance(spec appspec.Spec) string {
 	h.t.Helper()
 	a, err := authors.New(h.owner, testNet, h.daemon.OwnerStatements(stmt.KeyOf(h.owner)))
 	must(h.t, err)
@@ -391,7 +392,7 @@ func (h *home) submit(raws ...[]byte) {
 	must(h.t, err)
 }
 
-func (h *home) spec(id string) crdt.Spec {
+func (h *home) spec(id string) appspec.Spec {
 	h.t.Helper()
 	s, ok := h.daemon.View().Instance(id)
 	if !ok {
@@ -425,7 +426,7 @@ func must(t testing.TB, err error) {
 }
 
 // plainSpec is spec with the values that the owner's key opens.
-func (h *home) plainSpec(id string) crdt.Spec {
+func (h *home) plainSpec(id string) appspec.Spec {
 	h.t.Helper()
 	_, c, _ := h.app()
 	return variables.Reveal(c, h.spec(id))

@@ -24,6 +24,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/node/replicas/guests"
 	"github.com/formthefog/formation/cmd/internal/protocol/api"
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/fogvm/guestwire"
@@ -128,9 +129,11 @@ func (h *dataHome) request(do func() error) error {
 	return h.step()
 }
 
-func (h *dataHome) instances() []crdt.Spec { return h.daemon.View().InstancesOf(stmt.KeyOf(h.owner)) }
+func (h *dataHome) instances() []appspec.Spec {
+	return h.daemon.View().InstancesOf(stmt.KeyOf(h.owner))
+}
 
-func (h *dataHome) named(name string) (spec crdt.Spec) {
+func (h *dataHome) named(name string) (spec appspec.Spec) {
 	for _, s := range h.instances() {
 		if s.Name == name {
 			spec = s

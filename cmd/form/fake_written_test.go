@@ -21,6 +21,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/protocol/api"
 	"github.com/formthefog/formation/cmd/internal/protocol/keystore"
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/fogvm/guestwire"
@@ -56,10 +57,10 @@ func newWritingHome(t *testing.T) *writingHome {
 	}
 	h.publishNode()
 	h.daemon.disks = []api.Disk{{Name: "x", State: api.DiskInUse, Bytes: 5 << 30, HasData: true}}
-	h.daemon.claims = func(s crdt.Spec) []crdt.Claim {
+	h.daemon.claims = func(s appspec.Spec) []crdt.Claim {
 		g := h.guestOf(s.Name)
 		c := crdt.Claim{Node: stmt.KeyOf(testKey(9)), Pack: s.Pack, SpecGeneration: s.Generation, Phase: crdt.ClaimRunning, Ready: true, StartedAt: 1, Disk: 5 << 30, Written: g.claimed}
-		if s.Phase == crdt.PhaseStopped {
+		if s.Phase == appspec.PhaseStopped {
 			c.Phase, c.Ready, c.StartedAt, c.Written = crdt.ClaimStopped, false, 0, cmp.Or(g.atStop, g.claimed)
 		}
 		return []crdt.Claim{c}
@@ -71,7 +72,7 @@ func newWritingHome(t *testing.T) *writingHome {
 // publishNode lets the node hold the packs of all instances.
 func (h *writingHome) publishNode() {
 	labels := map[string]string{plan.CopiesLabel: plan.CopiesKept, plan.ServicesLabel: plan.ServicesRun, plan.MountsLabel: plan.MountsMerged, plan.FeaturesLabel: plan.OwnFeatures}
-	holds := lists.Unique(lists.Map(h.daemon.View().Instances(), func(s crdt.Spec) string { return s.Pack }))
+	holds := lists.Unique(lists.Map(h.daemon.View().Instances(), func(s appspec.Spec) string { return s.Pack }))
 	must(h.t, h.daemon.SetNode(h.t.Context(), crdt.Node{Name: "alpha", Addrs: h.daemon.addrs, Labels: labels, Holds: holds}))
 }
 

@@ -186,7 +186,7 @@ func (a *app) registerDevice(ctx context.Context, c *client.Client, d ownDevice,
 	}
 	raws, err := au.SetDevice(want)
 	switch {
-	case errors.Is(err, crdt.ErrInvalid):
+	case errors.Is(err, stmt.ErrInvalid):
 		return usererr.Errorf(api.ExitNotAllowed, "%w", err).Hint("to make this machine a new device, delete its key: %s", a.kitDir().Device())
 	case errors.Is(err, crdt.ErrQuota):
 		return usererr.Errorf(api.ExitNotAllowed, "%w", err).Hint("remove a device that you no longer use: {form key device ls}, {form key device rm}")

@@ -25,6 +25,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/protocol/keystore"
 	"github.com/formthefog/formation/cmd/internal/protocol/meshpeers"
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/reach"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/p2p"
@@ -154,7 +155,7 @@ func (h *home) runtimeDir() {
 // address. The agent starts automatically, and only once.
 func TestProxyOverTheMesh(t *testing.T) {
 	h := newHome(t)
-	id := h.addInstance(crdt.Spec{Name: "hello", Replicas: 1})
+	id := h.addInstance(appspec.Spec{Name: "hello", Replicas: 1})
 	g := h.hostOnMesh(id)
 	h.runtimeDir()
 	g.serve(t, 8080, "hello over the mesh\n")
@@ -233,7 +234,7 @@ func TestAutoFallsBackFromMeshToStream(t *testing.T) {
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			h := newHome(t)
-			id := h.addInstance(crdt.Spec{Name: "hello", Replicas: 1})
+			id := h.addInstance(appspec.Spec{Name: "hello", Replicas: 1})
 			g := h.hostOnMesh(id)
 			h.useKit()
 			g.serve(t, 8080, mesh)
@@ -261,7 +262,7 @@ func TestAutoFallsBackFromMeshToStream(t *testing.T) {
 // The agent remembers a silent guest and tells the next form at once. --via mesh ignores that.
 func TestSilentGuest(t *testing.T) {
 	h := newHome(t)
-	id := h.addInstance(crdt.Spec{Name: "hello", Replicas: 1})
+	id := h.addInstance(appspec.Spec{Name: "hello", Replicas: 1})
 	g := h.hostOnMesh(id)
 	h.useKit()
 	h.runtimeDir()
@@ -295,7 +296,7 @@ func TestSilentGuest(t *testing.T) {
 // A device's key cannot register itself, so form prints the command for the owner.
 func TestDeviceKeyCannotRegisterItself(t *testing.T) {
 	h := newHome(t)
-	id := h.addInstance(crdt.Spec{Name: "hello", Replicas: 1})
+	id := h.addInstance(appspec.Spec{Name: "hello", Replicas: 1})
 	g := h.hostOnMesh(id)
 	g.serve(t, 8080, "by the mesh\n")
 	lent := testKey(7)
@@ -378,7 +379,7 @@ func residentMemory(t *testing.T, pid int) string {
 
 func TestAgentStopsWithoutFormd(t *testing.T) {
 	h := newHome(t)
-	g := h.hostOnMesh(h.addInstance(crdt.Spec{Name: "hello", Replicas: 1}))
+	g := h.hostOnMesh(h.addInstance(appspec.Spec{Name: "hello", Replicas: 1}))
 	h.runtimeDir()
 	g.serve(t, 8080, "hello\n")
 	h.wantMessage("proxy --via mesh hello 8080", api.ExitOK, "")

@@ -10,7 +10,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/owner/app/edit"
 	"github.com/formthefog/formation/cmd/internal/owner/conn/kit"
 	"github.com/formthefog/formation/cmd/internal/protocol/api"
-	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/internal/testing/imagetest"
@@ -119,7 +119,7 @@ func TestDockerfileBuiltTwiceGivesOneCID(t *testing.T) {
 }
 
 func TestImagesAreKeptFromOlderNodes(t *testing.T) {
-	var spec crdt.Spec
+	var spec appspec.Spec
 	var root store.Root
 	for _, root.Run.Image = range []string{"node:22", ""} {
 		edit.SetSpecPack(&spec, cid.MustParse(somePack), &root)

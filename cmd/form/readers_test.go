@@ -9,6 +9,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/protocol/api"
 	"github.com/formthefog/formation/cmd/internal/protocol/nodelabel"
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/crdt/stmt"
 )
@@ -42,8 +43,8 @@ func TestReadersIncludeIngressesLaterHostsAndFormerHosts(t *testing.T) {
 	first, later := h.addNodeRecord(testKey(2), crdt.Node{Name: "first", Labels: namedHosts}), h.addNodeRecord(testKey(3), crdt.Node{Name: "later", Labels: namedHosts})
 	h.addNodeRecord(testKey(4), crdt.Node{Name: "front", Labels: map[string]string{nodelabel.Ingress: "on"}})
 	h.addNodeRecord(testKey(5), crdt.Node{Name: "closed", Labels: map[string]string{nodelabel.Ingress: "on", plan.HostsLabel: plan.HostsNamed, plan.AcceptLabel: "keys:"}})
-	id := h.addInstance(crdt.Spec{Name: "shop", Replicas: 2, Expose: []string{"80/tcp public"}, Operators: []stmt.Key{first, later}, Labels: namedHosts})
-	h.addInstance(crdt.Spec{Name: "db", Replicas: 1, Expose: []string{"5432/tcp"}})
+	id := h.addInstance(appspec.Spec{Name: "shop", Replicas: 2, Expose: []string{"80/tcp public"}, Operators: []stmt.Key{first, later}, Labels: namedHosts})
+	h.addInstance(appspec.Spec{Name: "db", Replicas: 1, Expose: []string{"5432/tcp"}})
 	h.addClaim(testKey(2), id, 0, crdt.ClaimRunning)
 	if code, _, talk := h.formWithStdin("value", "secret", "set", "shop", "DB"); code != api.ExitOK {
 		t.Fatal(talk)

@@ -11,7 +11,7 @@ import (
 	"github.com/creack/pty"
 
 	"github.com/formthefog/formation/cmd/internal/protocol/api"
-	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 )
 
 func TestACommandLeavesPastedLinesToTheShell(t *testing.T) {
@@ -53,7 +53,7 @@ func TestAMissingInstanceIsTheFoldersApp(t *testing.T) {
 	h := newHome(t)
 	t.Setenv("TERM", "xterm")
 	t.Chdir(t.TempDir())
-	id := h.addInstance(crdt.Spec{Name: "web", Replicas: 1})
+	id := h.addInstance(appspec.Spec{Name: "web", Replicas: 1})
 	expect := func(line string, want int, says string) {
 		t.Helper()
 		if code, screen := h.formAtTerminal("", strings.Fields(line)...); code != want || !strings.Contains(screen, says) {

@@ -13,6 +13,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/protocol/api"
 	"github.com/formthefog/formation/cmd/internal/protocol/text/advice"
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/crdt/stmt"
 )
@@ -42,7 +43,7 @@ func TestPackGoesToANodeThatAcceptsTheOwner(t *testing.T) {
 		a, c, talk := h.app()
 		ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 		defer cancel()
-		err := packs.PushFor(a.observed(ctx), c, id, crdt.Spec{Replicas: 1})
+		err := packs.PushFor(a.observed(ctx), c, id, appspec.Spec{Replicas: 1})
 		return talk.String(), err
 	}
 

@@ -13,7 +13,7 @@ import (
 
 	"github.com/formthefog/formation/cmd/internal/node/self/nodetest"
 	"github.com/formthefog/formation/cmd/internal/protocol/api"
-	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/internal/testing/testwait"
@@ -36,7 +36,7 @@ func TestOwnerLeavesAndComesBack(t *testing.T) {
 	if err := c.to(home).FetchPack(ctx, pack.String(), api.FetchRequest{From: []string{c.node.ID().String()}}, nil); err != nil {
 		t.Fatal(err)
 	}
-	id, raws, err := au.Create(crdt.Spec{Name: "web", Pack: pack.String(), Replicas: 1, VCPU: 1, MemoryBytes: 256 << 20, DiskBytes: 1 << 30})
+	id, raws, err := au.Create(appspec.Spec{Name: "web", Pack: pack.String(), Replicas: 1, VCPU: 1, MemoryBytes: 256 << 20, DiskBytes: 1 << 30})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -97,7 +97,7 @@ func TestOwnerLeavesAndComesBack(t *testing.T) {
 	if _, err := os.Stat(disk); err == nil {
 		t.Error("the removed owner's disk is still in place")
 	}
-	more, err := au.Set(id, func(s *crdt.Spec) { s.Replicas = 2 })
+	more, err := au.Set(id, func(s *appspec.Spec) { s.Replicas = 2 })
 	if err != nil {
 		t.Fatal(err)
 	}

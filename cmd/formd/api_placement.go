@@ -4,6 +4,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/node/replicas/reconcile"
 	"github.com/formthefog/formation/cmd/internal/protocol/api"
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/internal/codes"
@@ -23,7 +24,7 @@ func newPlacement(self stmt.Key, rec *reconcile.Reconciler, prober *reconcile.Pr
 
 func (p *placement) worldOf(v *crdt.View) plan.World { return p.worlds.Of(v) }
 
-func (p *placement) Status(v *crdt.View, s crdt.Spec) (word, reason string, code codes.Code) {
+func (p *placement) Status(v *crdt.View, s appspec.Spec) (word, reason string, code codes.Code) {
 	return plan.StatusWithCode(p.worldOf(v), &s)
 }
 
@@ -44,7 +45,7 @@ func (p *placement) WantedHolders(v *crdt.View, c string) int { return p.worldOf
 func (p *placement) Free(v *crdt.View, n crdt.Node) crdt.Resources { return p.worldOf(v).Free(n) }
 
 // Explain converts the reconciler's explanation to the API's type.
-func (p *placement) Explain(v *crdt.View, s crdt.Spec) api.Explain {
+func (p *placement) Explain(v *crdt.View, s appspec.Spec) api.Explain {
 	e := p.rec.Explain(v, &s)
 	out := api.Explain{Eligible: []api.ExplainNode{}, Excluded: []api.ExplainNode{}, Slots: []api.ExplainSlot{}}
 	for _, n := range e.Nodes {

@@ -23,6 +23,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/protocol/sitepass"
 	"github.com/formthefog/formation/cmd/internal/protocol/text/progress"
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 )
 
 // shipService runs a service of the project blog. Only db has a volume.
@@ -40,9 +41,9 @@ func (r *dataRig) shipService(name string, replicas int, needs ...string) api.In
 func (r *dataRig) addPolicy(i api.Instance) {
 	_, err := secrets.SetSitePassword(r.ctx, r.c, i, secrets.SitePassword{Password: "tulip-field-42"})
 	r.must(err)
-	r.must(edit.Spec(r.ctx, r.c, i, func(s *crdt.Spec) {
+	r.must(edit.Spec(r.ctx, r.c, i, func(s *appspec.Spec) {
 		s.Domains = []string{"old.test port=80"}
-		jobspec.Replace(s, map[string]crdt.Job{"tidy": {Cron: "@daily", Command: []string{"true"}}})
+		jobspec.Replace(s, map[string]appspec.Job{"tidy": {Cron: "@daily", Command: []string{"true"}}})
 	}))
 }
 

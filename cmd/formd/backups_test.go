@@ -30,6 +30,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/protocol/backups/series"
 	"github.com/formthefog/formation/cmd/internal/protocol/history"
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/seal"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/internal/codes"
@@ -53,7 +54,7 @@ func newBackupRig(t *testing.T, args ...string) *dataRig {
 	r.cfg.Key = func() (ed25519.PrivateKey, error) { return r.key, nil }
 	r.newNetwork(args...)
 	r.pack = r.packWith("/data")
-	r.shipWithRows(ship.Settings{Replicas: 1, Replicate: storerun.Replication{Mode: crdt.ReplicateOff}, Env: verbs.Edits{Set: map[string]string{"MODE": "live"}}},
+	r.shipWithRows(ship.Settings{Replicas: 1, Replicate: storerun.Replication{Mode: appspec.ReplicateOff}, Env: verbs.Edits{Set: map[string]string{"MODE": "live"}}},
 		edit.Secret{Name: "PASSWORD", Value: []byte("tulip"), Env: true})
 	return r
 }
@@ -324,7 +325,7 @@ func TestOnlyTheOwnersKeyReachesBackups(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	k.submit(k.author.SetSecret(k.id, crdt.Secret{Name: crdt.BackupsSecret, Box: box, Sum: frame.Sum(), To: to}))
+	k.submit(k.author.SetSecret(k.id, crdt.Secret{Name: appspec.BackupsSecret, Box: box, Sum: frame.Sum(), To: to}))
 	testwait.UntilNil(t, time.Minute, "a backup without a schedule in the spec", func() error {
 		list, err := k.clients["limited"].to(k.host).BackupStatuses(ctx, k.id)
 		if err == nil && (len(list) != 1 || list[0].Last == "") {

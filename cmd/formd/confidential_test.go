@@ -16,7 +16,7 @@ import (
 
 	"github.com/formthefog/formation/cmd/internal/node/self/nodetest"
 	"github.com/formthefog/formation/cmd/internal/protocol/api"
-	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/instancekey"
 	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/crdt/stmt"
@@ -63,8 +63,8 @@ func TestAConfidentialReplicaIsTakenOverWhileItsOwnerIsAway(t *testing.T) {
 	}
 	must(nodes[hosts[0]].FetchPack(ctx, pack.String(), api.FetchRequest{}, nil))
 	slices.SortFunc(hosts, stmt.Key.Compare)
-	id, raws, err := nodetest.NewAuthor(t, c.owner, network).Create(crdt.Spec{
-		Name: "db", Pack: pack.String(), Replicas: 1, Operators: hosts, Voters: hosts, Replicate: crdt.ReplicateSync, Grant: custody.NewGrant(time.Now().Unix(), true),
+	id, raws, err := nodetest.NewAuthor(t, c.owner, network).Create(appspec.Spec{
+		Name: "db", Pack: pack.String(), Replicas: 1, Operators: hosts, Voters: hosts, Replicate: appspec.ReplicateSync, Grant: custody.NewGrant(time.Now().Unix(), true),
 		Labels: map[string]string{plan.ConfidentialLabel: plan.ConfidentialRun},
 	})
 	must(err)

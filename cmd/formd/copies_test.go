@@ -22,14 +22,14 @@ import (
 	route "github.com/formthefog/formation/cmd/internal/owner/conn/swarm"
 	"github.com/formthefog/formation/cmd/internal/owner/data/checkpoints"
 	"github.com/formthefog/formation/cmd/internal/owner/data/move"
-	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/fogvm/guestwire"
 	"github.com/formthefog/formation/fogvm/vmhost"
 	"github.com/formthefog/formation/internal/testing/testwait"
 	storerun "github.com/formthefog/formation/store/run"
 )
 
-var syncCopies = storerun.Replication{Mode: crdt.ReplicateSync}
+var syncCopies = storerun.Replication{Mode: appspec.ReplicateSync}
 
 // copiesRig is a dataRig whose instance db has copies. Its rows are written through the fake VM.
 type copiesRig struct {
@@ -157,7 +157,7 @@ func TestDataSurvivesTheDeathAndTheDrainOfItsNode(t *testing.T) {
 
 func TestAMoveToANewNodeEndsOnlyWhenThatNodeHasTheCheckpoints(t *testing.T) {
 	r := newCopiesRig(t)
-	r.must(edit.Spec(r.ctx, r.c, r.instance("db"), func(s *crdt.Spec) { s.Copies = 2 }))
+	r.must(edit.Spec(r.ctx, r.c, r.instance("db"), func(s *appspec.Spec) { s.Copies = 2 }))
 	r.awaitHolder(nil, 1)
 	i, names := r.instance("db"), []string{"one", "two", "three"}
 	for _, name := range names {
@@ -196,12 +196,12 @@ func TestOwnerCompletesATakeoverOnTwoNodes(t *testing.T) {
 
 	first.start()
 	r.awaitHolder(first, 1)
-	for _, mode := range []string{crdt.ReplicateOff, crdt.ReplicateStrict} {
-		r.must(edit.Spec(r.ctx, r.c, r.instance("db"), func(s *crdt.Spec) { s.Replicate = mode }))
+	for _, mode := range []string{appspec.ReplicateOff, appspec.ReplicateStrict} {
+		r.must(edit.Spec(r.ctx, r.c, r.instance("db"), func(s *appspec.Spec) { s.Replicate = mode }))
 		r.must(await.Ready(r.ctx, r.c, r.instance("db").ID, await.Release{Pack: r.pack.String()}))
 		testwait.Until(t, time.Minute, "the copies to be "+mode, func() bool {
 			p, copied := r.instance("db").ProtectionOf(0)
-			return mode == crdt.ReplicateOff && !copied || mode != crdt.ReplicateOff && p.InStep == 1
+			return mode == appspec.ReplicateOff && !copied || mode != appspec.ReplicateOff && p.InStep == 1
 		})
 		r.addRow(mode)
 	}

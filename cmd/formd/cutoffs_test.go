@@ -7,7 +7,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/owner/app/ship"
 	verbs "github.com/formthefog/formation/cmd/internal/owner/conn/client"
 	"github.com/formthefog/formation/cmd/internal/owner/data/restore"
-	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/stmt"
 )
 
@@ -15,11 +15,11 @@ import (
 func (r *dataRig) pretendDeletions(round byte, pages, each int) {
 	network := r.procs[0].describe().Network.NetworkID()
 	for page := range pages {
-		var dead []crdt.DocID
+		var dead []appspec.DocID
 		for i := range each {
-			dead = append(dead, crdt.DocID{byte(page * 256 / pages), round, byte(i)})
+			dead = append(dead, appspec.DocID{byte(page * 256 / pages), round, byte(i)})
 		}
-		raw, err := stmt.SignBody(r.key, stmt.Statement{Kind: stmt.KindOwner, Network: network, Epoch: uint64(round)}, map[string][]crdt.DocID{"dead": dead})
+		raw, err := stmt.SignBody(r.key, stmt.Statement{Kind: stmt.KindOwner, Network: network, Epoch: uint64(round)}, map[string][]appspec.DocID{"dead": dead})
 		r.must(err)
 		for _, p := range r.procs {
 			_, err = p.local.Submit(r.ctx, [][]byte{raw})

@@ -11,7 +11,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/node/self/nodetest"
 	"github.com/formthefog/formation/cmd/internal/protocol/api"
 	"github.com/formthefog/formation/cmd/internal/protocol/history"
-	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/internal/testing/testwait"
 )
@@ -36,8 +36,8 @@ func TestShipKillReturn(t *testing.T) {
 		t.Fatalf("fetch: %v", err)
 	}
 	author := nodetest.NewAuthor(t, c.owner, c.net)
-	id, raws, err := author.Create(crdt.Spec{
-		Name: "web", Pack: packID.String(), Replicas: 2, Phase: crdt.PhaseRunning, VCPU: 1, MemoryBytes: 256 << 20, DiskBytes: 1 << 30,
+	id, raws, err := author.Create(appspec.Spec{
+		Name: "web", Pack: packID.String(), Replicas: 2, Phase: appspec.PhaseRunning, VCPU: 1, MemoryBytes: 256 << 20, DiskBytes: 1 << 30,
 	})
 	if err != nil {
 		t.Fatal(err)

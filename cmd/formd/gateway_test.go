@@ -26,6 +26,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/protocol/gateway"
 	"github.com/formthefog/formation/cmd/internal/protocol/packproof"
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/internal/testing/testwait"
 	"github.com/formthefog/formation/store"
@@ -209,7 +210,7 @@ func TestNothingBecomesPublicUnannounced(t *testing.T) {
 	r.must(err)
 	_, err = publish.Apply(r.ctx, r.c, plan)
 	r.must(err)
-	r.must(edit.Spec(r.ctx, r.c, r.instance("db"), func(s *crdt.Spec) { s.PublicChain = true }))
+	r.must(edit.Spec(r.ctx, r.c, r.instance("db"), func(s *appspec.Spec) { s.PublicChain = true }))
 	if got := anybodyReads(); !strings.Contains(got, "its pack") || !strings.Contains(got, "its settings") {
 		t.Errorf("anybody reads only: %s", got)
 	}

@@ -14,6 +14,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/node/self/nodetest"
 	"github.com/formthefog/formation/cmd/internal/protocol/api"
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/authors"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/internal/testing/testwait"
@@ -49,7 +50,7 @@ func newHonest(t *testing.T, procs []*proc, network stmt.NetworkID) *honest {
 		t.Fatal(err)
 	}
 	a := nodetest.NewAuthor(t, h.owner, h.net)
-	id, raws, err := a.Create(crdt.Spec{
+	id, raws, err := a.Create(appspec.Spec{
 		Name: "honest", Pack: pack, Replicas: h.replicas, VCPU: 1, MemoryBytes: 256 << 20, DiskBytes: 1 << 30, Operators: operators,
 	})
 	if err != nil {
@@ -74,7 +75,7 @@ func (h *honest) change() {
 	}
 	p := h.procs[h.turn%len(h.procs)]
 	h.spread(h.signAt(p, func(a *crdt.Author) ([][]byte, error) {
-		return a.Set(h.id, func(s *crdt.Spec) { s.Restart, s.Replicas = uint64(h.turn), h.replicas })
+		return a.Set(h.id, func(s *appspec.Spec) { s.Restart, s.Replicas = uint64(h.turn), h.replicas })
 	}), p, func(c *api.Client) error {
 		i, err := c.Instance(context.Background(), h.id)
 		if err == nil && i.Spec.Restart != uint64(h.turn) {
@@ -148,7 +149,7 @@ func (h *honest) createAndDelete() (id string, said [][]byte) {
 	h.t.Helper()
 	p := h.procs[0]
 	work := func(a *crdt.Author) (raws [][]byte, err error) {
-		id, raws, err = a.Create(crdt.Spec{Name: "deleted", Replicas: 0})
+		id, raws, err = a.Create(appspec.Spec{Name: "deleted", Replicas: 0})
 		return raws, err
 	}
 	h.spread(h.signAt(p, work), p, func(c *api.Client) error {

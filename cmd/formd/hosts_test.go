@@ -36,6 +36,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/protocol/backups/place"
 	"github.com/formthefog/formation/cmd/internal/protocol/history"
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/internal/codes"
 	"github.com/formthefog/formation/internal/testing/testtier"
@@ -145,7 +146,7 @@ func TestStrangersGetNoSlotCopySecretOrLayer(t *testing.T) {
 	}
 	author, err := thief.c.LoadAuthor(r.ctx)
 	r.must(err)
-	_, raws, err := author.Create(crdt.Spec{Name: "stolen", Pack: second.String(), Replicas: 2, Operators: []stmt.Key{hosts[0].key, strangers[0].key}})
+	_, raws, err := author.Create(appspec.Spec{Name: "stolen", Pack: second.String(), Replicas: 2, Operators: []stmt.Key{hosts[0].key, strangers[0].key}})
 	r.must(err)
 	_, err = thief.c.API().Submit(r.ctx, raws)
 	r.must(err)
@@ -368,7 +369,7 @@ func TestALimitedKeyShipsTheSameFilesAndCannotWidenTheHosts(t *testing.T) {
 	if job.pack == r.pack || shipped.Plan.Pack != r.pack || r.variablesOf("db")["A"] != "1" {
 		t.Errorf("the job built %s, and shipped %s over %s: %+v", job.pack, shipped.Plan.Pack, r.pack, r.instance("db").Spec)
 	}
-	request.Labels.Drop = []string{crdt.HostsLabel}
+	request.Labels.Drop = []string{appspec.HostsLabel}
 	if _, err := ship.Run(r.ctx, job.c, request); verbs.ExitCode(err) != api.ExitUsage {
 		t.Errorf("it drops the label of the hosts: %v", err)
 	}

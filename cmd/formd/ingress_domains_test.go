@@ -27,6 +27,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/protocol/api"
 	"github.com/formthefog/formation/cmd/internal/protocol/text/progress"
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/names"
 	"github.com/formthefog/formation/crdt/reach"
 	"github.com/formthefog/formation/crdt/stmt"
@@ -223,7 +224,7 @@ func TestALimitedKeyShipsWithTheSameDomainsOnly(t *testing.T) {
 	wantSaid(t, said, "shop.test. A 127.0.0.1")
 	r.awaitAnswer("http://shop.test/", "200 hello from "+id)
 	_, shipped := ship.Run(job.ctx, job.c, ship.Request{Pack: job.pack, Name: "web", Domains: owndomain.Edit{Ensure: []domain.Rule{{Host: "bank.test"}}}})
-	signed := edit.Spec(job.ctx, job.c, o.instance("web"), func(s *crdt.Spec) { s.Domains = nil })
+	signed := edit.Spec(job.ctx, job.c, o.instance("web"), func(s *appspec.Spec) { s.Domains = nil })
 	if verbs.ExitCode(shipped) != api.ExitNotAllowed || verbs.ExitCode(signed) != api.ExitNotAllowed {
 		t.Errorf("a ship with another domain: %v; a removal: %v", shipped, signed)
 	}

@@ -20,7 +20,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/node/net/publicports"
 	"github.com/formthefog/formation/cmd/internal/node/self/nodetest"
 	"github.com/formthefog/formation/cmd/internal/protocol/api"
-	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/names"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/internal/testing/testwait"
@@ -55,8 +55,8 @@ func shipExposed(t *testing.T, c *client, p *proc, replicas int, expose ...strin
 		t.Fatal(err)
 	}
 	author := nodetest.NewAuthor(t, c.owner, c.net)
-	id, raws, err := author.Create(crdt.Spec{
-		Name: "web", Pack: pack.String(), Replicas: replicas, Phase: crdt.PhaseRunning, VCPU: 1, MemoryBytes: 256 << 20, DiskBytes: 1 << 30, Expose: expose,
+	id, raws, err := author.Create(appspec.Spec{
+		Name: "web", Pack: pack.String(), Replicas: replicas, Phase: appspec.PhaseRunning, VCPU: 1, MemoryBytes: 256 << 20, DiskBytes: 1 << 30, Expose: expose,
 	})
 	if err != nil {
 		t.Fatal(err)

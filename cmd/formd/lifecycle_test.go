@@ -21,7 +21,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/protocol/api"
 	"github.com/formthefog/formation/cmd/internal/protocol/config"
 	"github.com/formthefog/formation/cmd/internal/protocol/history"
-	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/internal/boottime"
@@ -191,7 +191,7 @@ func TestTheSocketAdmitsItsOwner(t *testing.T) {
 		t.Fatalf("a stranger connects: %v", err)
 	}
 	author := nodetest.NewAuthor(t, c.owner, c.net)
-	id, raws, err := author.Create(crdt.Spec{Name: "web", Pack: c.pack("").String(), Replicas: 1, VCPU: 1, MemoryBytes: 256 << 20, DiskBytes: 1 << 30})
+	id, raws, err := author.Create(appspec.Spec{Name: "web", Pack: c.pack("").String(), Replicas: 1, VCPU: 1, MemoryBytes: 256 << 20, DiskBytes: 1 << 30})
 	if err != nil {
 		t.Fatal(err)
 	}

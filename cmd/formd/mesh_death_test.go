@@ -14,7 +14,7 @@ import (
 
 	"github.com/formthefog/formation/cmd/internal/node/self/nodetest"
 	"github.com/formthefog/formation/cmd/internal/protocol/api"
-	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/names"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/internal/testing/testwait"
@@ -141,7 +141,7 @@ func TestNamesForgetDeadReplicas(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	id, raws, err := author.Create(crdt.Spec{Name: "web", Pack: pack, Replicas: 3, Phase: crdt.PhaseRunning, VCPU: 1, MemoryBytes: 256 << 20, DiskBytes: 1 << 30})
+	id, raws, err := author.Create(appspec.Spec{Name: "web", Pack: pack, Replicas: 3, Phase: appspec.PhaseRunning, VCPU: 1, MemoryBytes: 256 << 20, DiskBytes: 1 << 30})
 	submit(raws, err)
 	name := "web." + names.Label(author.Owner()) + "." + names.Zone
 	ask := resolver{asker, name}
@@ -179,7 +179,7 @@ func TestNamesForgetDeadReplicas(t *testing.T) {
 	waitForgotten(t, time.Now(), []string{*dead.Address, *dead.Address6}, func(p *proc) error { return p.checkLiveness(dead.Node, "dead") }, ask, resolver{other, name})
 
 	stopped := settled(2)[2]
-	submit(author.Set(id, func(s *crdt.Spec) { s.Replicas = 2 }))
+	submit(author.Set(id, func(s *appspec.Spec) { s.Replicas = 2 }))
 	waitForgotten(t, time.Now(), []string{*stopped.Address, *stopped.Address6}, func(p *proc) error {
 		i, err := p.local.Instance(t.Context(), id)
 		if err == nil && slices.ContainsFunc(i.Replicas, func(r api.Replica) bool { return r.Slot == 2 }) {

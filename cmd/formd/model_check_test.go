@@ -21,7 +21,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/owner/data/backups"
 	"github.com/formthefog/formation/cmd/internal/protocol/api"
 	"github.com/formthefog/formation/cmd/internal/protocol/appinfo"
-	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/crdt/reach"
 	"github.com/formthefog/formation/internal/codes"
@@ -186,7 +186,7 @@ func (s *swarm) isMerge(got map[string]facts, before, possible []world, all step
 }
 
 func (n *node) reportsOmission() bool {
-	return slices.ContainsFunc(n.state.View().Instances(), func(s crdt.Spec) bool { return len(n.state.Omitted(s.ID)) > 0 })
+	return slices.ContainsFunc(n.state.View().Instances(), func(s appspec.Spec) bool { return len(n.state.Omitted(s.ID)) > 0 })
 }
 
 // differences describes the wrong facts, by app and fact.
@@ -255,7 +255,7 @@ func appOf(i api.Instance) string {
 	switch {
 	case !strings.HasPrefix(i.Name, proxyProject):
 		return i.Name
-	case len(i.Public) > 0 && i.Desired.Phase != string(crdt.PhaseStopped):
+	case len(i.Public) > 0 && i.Desired.Phase != string(appspec.PhaseStopped):
 		return proxy
 	}
 	return ""
@@ -280,7 +280,7 @@ func (s *swarm) describe(ctx context.Context, at *node, i api.Instance, guests [
 	f.set("GET its public name", get(publicName(i.Name)))
 	f.set("is private", i.Spec.Private)
 	f.set("network", strings.Join(lists.Filter(i.Spec.Networks, func(name string) bool { return strings.HasPrefix(name, addedNetwork) }), ","))
-	if project := i.Spec.Env[appinfo.ProjectVariable]; project != "" && slices.Contains(reach.NetworksOf(&crdt.Spec{Networks: i.Spec.Networks}), reach.DefaultNetwork) {
+	if project := i.Spec.Env[appinfo.ProjectVariable]; project != "" && slices.Contains(reach.NetworksOf(&appspec.Spec{Networks: i.Spec.Networks}), reach.DefaultNetwork) {
 		return fmt.Errorf("every plain instance reaches the project %s", project)
 	}
 	for _, host := range s.domains[appOf(i)] {

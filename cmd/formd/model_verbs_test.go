@@ -30,6 +30,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/protocol/api"
 	"github.com/formthefog/formation/cmd/internal/protocol/sitecert"
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/fogvm/build/squashfs"
 	"github.com/formthefog/formation/internal/domain"
@@ -183,20 +184,20 @@ func (f *form) setSleep() error {
 }
 
 func (f *form) pauseAndResume() error {
-	if err := edit.Spec(f.ctx, f.client, f.instance, func(s *crdt.Spec) { s.Paused = true }); err != nil {
+	if err := edit.Spec(f.ctx, f.client, f.instance, func(s *appspec.Spec) { s.Paused = true }); err != nil {
 		return err
 	}
 	if err := lifecycle.AwaitPaused(f.ctx, f.client, f.instance); err != nil {
 		return err
 	}
-	if err := edit.Spec(f.ctx, f.client, f.instance, func(s *crdt.Spec) { s.Paused = false }); err != nil {
+	if err := edit.Spec(f.ctx, f.client, f.instance, func(s *appspec.Spec) { s.Paused = false }); err != nil {
 		return err
 	}
 	ctx, cancel := context.WithTimeout(f.ctx, 3*time.Minute)
 	defer cancel()
 	_, err := await.Until(ctx, f.client, f.instance.ID, func(_ *client.Waiting, i api.Instance) (bool, error) {
 		lags := func(r api.Replica) bool { return r.Live != "dead" && r.Generation < i.Generation && r.Undone == "" }
-		return i.Desired.Phase == string(crdt.PhaseStopped) || !await.IsResuming(i) && !slices.ContainsFunc(i.Replicas, lags), nil
+		return i.Desired.Phase == string(appspec.PhaseStopped) || !await.IsResuming(i) && !slices.ContainsFunc(i.Replicas, lags), nil
 	})
 	return err
 }

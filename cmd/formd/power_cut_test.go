@@ -11,6 +11,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/node/self/nodetest"
 	"github.com/formthefog/formation/cmd/internal/protocol/api"
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/internal/testing/testwait"
 )
@@ -27,8 +28,8 @@ func TestStatusAfterAPowerCut(t *testing.T) {
 		t.Fatal(err)
 	}
 	author := nodetest.NewAuthor(t, c.owner, c.net)
-	id, raws, err := author.Create(crdt.Spec{
-		Name: "web", Pack: pack.String(), Replicas: 1, Phase: crdt.PhaseRunning, VCPU: 1, MemoryBytes: 256 << 20, DiskBytes: 1 << 30,
+	id, raws, err := author.Create(appspec.Spec{
+		Name: "web", Pack: pack.String(), Replicas: 1, Phase: appspec.PhaseRunning, VCPU: 1, MemoryBytes: 256 << 20, DiskBytes: 1 << 30,
 		Operators: []stmt.Key{host.key},
 	})
 	if err != nil {

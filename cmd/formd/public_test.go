@@ -24,6 +24,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/protocol/rootkey"
 	"github.com/formthefog/formation/cmd/internal/protocol/wellknown"
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/internal/testing/testwait"
 )
@@ -109,7 +110,7 @@ func TestANewcomerOffersAMachine(t *testing.T) {
 
 	var refused [][]byte
 	for refused == nil {
-		_, raws, err := author.Create(crdt.Spec{Name: "big", Env: map[string]string{"A": strings.Repeat("a", 4000)}, Phase: crdt.PhaseStopped})
+		_, raws, err := author.Create(appspec.Spec{Name: "big", Env: map[string]string{"A": strings.Repeat("a", 4000)}, Phase: appspec.PhaseStopped})
 		if err != nil {
 			t.Fatal(err)
 		}

@@ -15,7 +15,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/protocol/api"
 	"github.com/formthefog/formation/cmd/internal/protocol/history"
 	"github.com/formthefog/formation/cmd/internal/protocol/text/advice"
-	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/names"
 	"github.com/formthefog/formation/internal/testing/testwait"
 )
@@ -74,7 +74,7 @@ func (r *dataRig) removeAsOlderForm(name string) {
 func TestDeletedAppReturnsWholeOnAnotherLaptop(t *testing.T) {
 	t.Parallel()
 	r := newBackupRig(t)
-	r.must(edit.Spec(r.ctx, r.c, r.shipService("web", 1), func(s *crdt.Spec) { s.Env[names.ServicesVariable] = "web:web,php" }))
+	r.must(edit.Spec(r.ctx, r.c, r.shipService("web", 1), func(s *appspec.Spec) { s.Env[names.ServicesVariable] = "web:web,php" }))
 	for _, app := range []struct{ name, asked string }{{"db", "db"}, {"blog-web", "blog-php"}} {
 		r.addPolicy(r.instance(app.name))
 		_, err := backups.SetSchedule(r.ctx, r.c, r.instance(app.name), nightly)
@@ -85,7 +85,7 @@ func TestDeletedAppReturnsWholeOnAnotherLaptop(t *testing.T) {
 		_, err = restore.Deleted(r.ctx, r.c, verbs.Ref{Name: app.asked, Slot: -1}, restore.Target{})
 		r.must(err)
 		r.hasPolicy(app.name)
-		r.must(edit.Spec(r.ctx, r.c, r.instance(app.name), func(s *crdt.Spec) { s.Domains = nil })) // the next app uses the same
+		r.must(edit.Spec(r.ctx, r.c, r.instance(app.name), func(s *appspec.Spec) { s.Domains = nil })) // the next app uses the same
 	}
 	r.hasRows("db", 5)
 	if r.variablesOf("db")["MODE"] != "live" || !slices.Contains(r.secretsOf("db"), "PASSWORD=tulip") {

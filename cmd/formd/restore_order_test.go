@@ -29,7 +29,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/protocol/api"
 	"github.com/formthefog/formation/cmd/internal/protocol/backups/place"
 	"github.com/formthefog/formation/cmd/internal/protocol/text/progress"
-	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/internal/codes"
 	"github.com/formthefog/formation/internal/testing/testtier"
@@ -67,7 +67,7 @@ func TestAStandbyFinishesTheRestoreOfACheckpointOnce(t *testing.T) {
 		r.must(checkpoints.Request(r.ctx, r.c, i, api.Replica{Node: p.key}, api.CheckpointRequest{Verb: api.CheckpointBind, Restore: "r1", Name: "saved"}))
 	}
 	first.kill()
-	r.must(edit.Spec(r.ctx, r.c, i, func(s *crdt.Spec) { s.Restores, s.Restart = map[int]crdt.Restore{0: {ID: "r1"}}, s.Restart+1 }))
+	r.must(edit.Spec(r.ctx, r.c, i, func(s *appspec.Spec) { s.Restores, s.Restart = map[int]appspec.Restore{0: {ID: "r1"}}, s.Restart+1 }))
 	r.awaitHolder(first, 1)
 	if got, left := r.runOnDisk("read", "volumes", "0", "5"), r.instance("db").Spec.Restoring; got != "saved" || len(left) > 0 {
 		t.Fatalf("after the takeover, the volumes have %q, and the slots %v wait for a restore", got, left)
@@ -86,7 +86,7 @@ func TestAStandbyFinishesTheRestoreOfACheckpointOnce(t *testing.T) {
 
 func TestARestoreAloneReplacesAllCopies(t *testing.T) {
 	r := newCopiesRig(t)
-	r.must(edit.Spec(r.ctx, r.c, r.instance("db"), func(s *crdt.Spec) { s.Copies = 2 }))
+	r.must(edit.Spec(r.ctx, r.c, r.instance("db"), func(s *appspec.Spec) { s.Copies = 2 }))
 	holder := r.awaitHolder(nil, 1)
 	r.addRow("saved")
 	file, saved := r.backUp(false), r.rows
@@ -101,7 +101,7 @@ func TestARestoreAloneReplacesAllCopies(t *testing.T) {
 
 	done, err := r.restore(r.ctx, file, restore.Target{})
 	r.must(err)
-	if done.Node != next.key || done.Instance.Spec.Replicate != crdt.ReplicateSync {
+	if done.Node != next.key || done.Instance.Spec.Replicate != appspec.ReplicateSync {
 		t.Fatalf("db is restored on %s, with %+v", done.Node, done.Instance.Spec)
 	}
 	r.rows = saved
@@ -156,7 +156,7 @@ func replaceTheOnlyHost(t *testing.T, isStopped bool) {
 	r.waitForCode("db", codes.AwaitsData)
 	_, err := r.restore(r.ctx, file, to)
 	r.must(err)
-	r.must(edit.Spec(r.ctx, r.c, r.instance("db"), func(s *crdt.Spec) { s.Phase = crdt.PhaseRunning })) // like a deploy key, it sends no secrets
+	r.must(edit.Spec(r.ctx, r.c, r.instance("db"), func(s *appspec.Spec) { s.Phase = appspec.PhaseRunning })) // like a deploy key, it sends no secrets
 	r.waitForCode("db", codes.Ready)
 	lost.start()
 	r.waitUntilBack()
@@ -191,14 +191,16 @@ func TestAnOrderWithoutItsDataHoldsBackOnlyAReleaseThatRequiresIt(t *testing.T) 
 	_, err := backups.SetSchedule(r.ctx, r.c, r.instance("db"), backups.ScheduleRequest{Place: place.Address{To: "nightly"}})
 	r.must(err)
 	r.awaitBackup()
-	r.must(edit.Spec(r.ctx, r.c, r.instance("db"), func(s *crdt.Spec) { s.Restores = map[int]crdt.Restore{0: {ID: "upload", Command: "form restore"}} }))
+	r.must(edit.Spec(r.ctx, r.c, r.instance("db"), func(s *appspec.Spec) {
+		s.Restores = map[int]appspec.Restore{0: {ID: "upload", Command: "form restore"}}
+	}))
 	r.waitFor("db", "a remark on the restore", func(i api.Instance) bool {
 		return slices.ContainsFunc(status.Remarks(i, stmt.Key.String), func(m status.Remark) bool { return strings.Contains(m.Text, "is not confirmed") })
 	})
 	r.backUpNow()
 
-	r.must(edit.Spec(r.ctx, r.c, r.instance("db"), func(s *crdt.Spec) {
-		s.Restores, s.Restart = map[int]crdt.Restore{0: {ID: "checkpoint", Required: true}}, s.Restart+1
+	r.must(edit.Spec(r.ctx, r.c, r.instance("db"), func(s *appspec.Spec) {
+		s.Restores, s.Restart = map[int]appspec.Restore{0: {ID: "checkpoint", Required: true}}, s.Restart+1
 	}))
 	r.waitForCode("db", codes.AwaitsData)
 	r.must(lifecycle.Start(r.ctx, r.c, r.instance("db")))
@@ -227,7 +229,7 @@ func TestARestoreAloneFillsAStoppedInstanceOnANodeWithAnIncompleteCopy(t *testin
 	})
 	done, err := r.restore(r.ctx, file, restore.Target{})
 	r.must(err)
-	if done.Node != next.key || done.Instance.Desired.Phase != string(crdt.PhaseStopped) {
+	if done.Node != next.key || done.Instance.Desired.Phase != string(appspec.PhaseStopped) {
 		t.Fatalf("db is restored on %s, and is %s", done.Node, done.Instance.Desired.Phase)
 	}
 	r.must(lifecycle.Start(r.ctx, r.c, r.instance("db")))
@@ -237,8 +239,8 @@ func TestARestoreAloneFillsAStoppedInstanceOnANodeWithAnIncompleteCopy(t *testin
 
 func TestARollbackBringsTheVolumesOfEachReplica(t *testing.T) {
 	r := newDataRig(t)
-	r.shipWithRows(ship.Settings{Replicas: 1, Replicate: storerun.Replication{Mode: crdt.ReplicateOff}})
-	r.must(edit.Spec(r.ctx, r.c, r.instance("db"), func(s *crdt.Spec) { s.Replicas = 2 }))
+	r.shipWithRows(ship.Settings{Replicas: 1, Replicate: storerun.Replication{Mode: appspec.ReplicateOff}})
+	r.must(edit.Spec(r.ctx, r.c, r.instance("db"), func(s *appspec.Spec) { s.Replicas = 2 }))
 	id := r.instance("db").ID
 	r.must(await.Ready(r.ctx, r.c, id, await.Release{Pack: r.pack.String(), All: true}))
 	r.must(await.Ready(r.ctx, r.c, id, await.Release{Pack: r.release("next", nil).String(), All: true}))
@@ -279,7 +281,7 @@ func TestAnUploadFollowsATakeover(t *testing.T) {
 func (r *dataRig) replaceHost() {
 	_, err := ship.Run(r.ctx, r.c, ship.Request{Pack: r.pack, Name: "other", Settings: ship.Settings{On: hostsOf(r.procs[0])}})
 	r.must(err)
-	r.must(edit.Spec(r.ctx, r.c, r.instance("db"), func(s *crdt.Spec) { s.Operators = []stmt.Key{r.procs[0].key} }))
+	r.must(edit.Spec(r.ctx, r.c, r.instance("db"), func(s *appspec.Spec) { s.Operators = []stmt.Key{r.procs[0].key} }))
 }
 
 func TestAStartSendsTheSecretsThatNoNodeHas(t *testing.T) {

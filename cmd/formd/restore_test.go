@@ -30,7 +30,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/protocol/backups/backup"
 	"github.com/formthefog/formation/cmd/internal/protocol/history"
 	"github.com/formthefog/formation/cmd/internal/protocol/text/progress"
-	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/internal/codes"
 	"github.com/formthefog/formation/internal/testing/testtier"
@@ -200,7 +200,7 @@ func TestAppIsHeldUntilItsSecretsAreSet(t *testing.T) {
 	r.waitForCode("back", codes.Ready)
 	r.hasRows("back", 5)
 
-	held(r.restore(r.ctx, old, restore.Target{}))(crdt.UnknownSecrets)
+	held(r.restore(r.ctx, old, restore.Target{}))(appspec.UnknownSecrets)
 	r.must(lifecycle.Restart(r.ctx, r.c, r.instance("db")))
 	stillHeld("db", "a restart without any secret")
 	set("db", token)

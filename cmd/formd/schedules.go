@@ -13,6 +13,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/protocol/api"
 	"github.com/formthefog/formation/cmd/internal/protocol/history"
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/fogvm/guestwire"
@@ -51,7 +52,7 @@ func (d *formd) openJobs() (err error) {
 // newJobLister returns a function for the runner's loop, which calls it every second.
 func (d *formd) newJobLister() func() (list []runner.Instance, known bool) {
 	var seen *crdt.View
-	var specs []crdt.Spec
+	var specs []appspec.Spec
 	return func() ([]runner.Instance, bool) {
 		if !d.rec.Deciding() {
 			return nil, false
@@ -63,9 +64,9 @@ func (d *formd) newJobLister() func() (list []runner.Instance, known bool) {
 	}
 }
 
-func (d *formd) listSpecsWithJobs(v *crdt.View) (specs []crdt.Spec) {
+func (d *formd) listSpecsWithJobs(v *crdt.View) (specs []appspec.Spec) {
 	for _, c := range v.ClaimsBy(d.id.NodeKey()) {
-		if s, ok := v.Instance(c.Instance); ok && runner.HasJobs(&s) && !slices.ContainsFunc(specs, func(o crdt.Spec) bool { return o.ID == s.ID }) {
+		if s, ok := v.Instance(c.Instance); ok && runner.HasJobs(&s) && !slices.ContainsFunc(specs, func(o appspec.Spec) bool { return o.ID == s.ID }) {
 			specs = append(specs, s)
 		}
 	}
@@ -81,7 +82,7 @@ func (d *formd) findJobInstance(id string) (runner.Instance, bool) {
 	return d.describeJobInstances(v, s)[0], true
 }
 
-func (d *formd) describeJobInstances(v *crdt.View, specs ...crdt.Spec) (list []runner.Instance) {
+func (d *formd) describeJobInstances(v *crdt.View, specs ...appspec.Spec) (list []runner.Instance) {
 	if len(specs) == 0 {
 		return nil
 	}

@@ -13,7 +13,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/owner/data/rollback"
 	"github.com/formthefog/formation/cmd/internal/owner/fleet/overview"
 	"github.com/formthefog/formation/cmd/internal/protocol/config"
-	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/stmt"
 )
 
@@ -55,18 +55,18 @@ func (s *situation) holderDiesBeforeRollback(returns bool) {
 	copiedDisk := holder.vms.Ready()[0].Incarnation
 	s.writeAndCheckRows(holder)
 	s.awaitStandbys(2)
-	setPhase := func(phase crdt.Phase) {
+	setPhase := func(phase appspec.Phase) {
 		s.must(s.run(func(f *form) error {
-			return edit.Spec(f.ctx, f.client, f.instance, func(s *crdt.Spec) { s.Phase = phase })
+			return edit.Spec(f.ctx, f.client, f.instance, func(s *appspec.Spec) { s.Phase = phase })
 		}))
 	}
-	setPhase(crdt.PhaseStopped)
+	setPhase(appspec.PhaseStopped)
 	s.must(s.run(func(f *form) error {
 		_, err := rollback.ToRelease(f.ctx, f.client, rollback.ReleaseRequest{Instance: f.instance})
 		return err
 	}))
 	s.must(errors.Join(retry(s.checkAgreement), holder.kill()))
-	setPhase(crdt.PhaseRunning)
+	setPhase(appspec.PhaseRunning)
 	<-time.After(time.Minute) // both standbys try
 	s.awaitAttention("only its former node has disk", "web lacks a copy", holder.cfg.Name+" does not answer")
 	if returns {

@@ -26,7 +26,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/protocol/attention"
 	"github.com/formthefog/formation/cmd/internal/protocol/backups/place"
 	"github.com/formthefog/formation/cmd/internal/protocol/text/advice"
-	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/fogvm/vmhost"
 	"github.com/formthefog/formation/internal/fence"
 	"github.com/formthefog/formation/internal/idle"
@@ -124,7 +124,7 @@ func (s *situation) stoppedAppGetsReleases() {
 	}
 	s.must(s.changeSecret(secrets.Change{Name: "KEY", Value: []byte("2")}))
 	s.must(s.run(func(f *form) error {
-		s.require(f.instance.Desired.Phase == string(crdt.PhaseStopped), "the app has started")
+		s.require(f.instance.Desired.Phase == string(appspec.PhaseStopped), "the app has started")
 		return errors.Join(lifecycle.Start(f.ctx, f.client, f.instance), await.Ready(f.ctx, f.client, f.instance.ID, await.Release{Pack: f.instance.Pack}))
 	}))
 	s.requireProgram("two")
@@ -145,7 +145,7 @@ func (s *situation) sleepingAppGetsReleases() {
 			return errors.Join(err, await.Change(f.ctx, f.client, f.instance, false))
 		}
 	}
-	s.must(s.shipAndFinish("one", ship.Request{Settings: ship.Settings{Sleep: new(idle.Seconds(10)), Replicate: run.Replication{Mode: crdt.ReplicateOff}}}))
+	s.must(s.shipAndFinish("one", ship.Request{Settings: ship.Settings{Sleep: new(idle.Seconds(10)), Replicate: run.Replication{Mode: appspec.ReplicateOff}}}))
 	awaitSleep()
 	s.must(s.shipAndFinish("one", ship.Request{}))
 	s.requireFailure(s.shipAndFinish("false", ship.Request{}), api.ExitFailed, "the previous release serves")
@@ -156,7 +156,7 @@ func (s *situation) sleepingAppGetsReleases() {
 	awaitSleep()
 	s.must(s.changeSecret(secrets.Change{Name: "KEY", Value: []byte("1"), Env: new(true)}))
 	s.must(s.run(func(f *form) error {
-		err := edit.Spec(f.ctx, f.client, f.instance, func(s *crdt.Spec) { s.Paused = true })
+		err := edit.Spec(f.ctx, f.client, f.instance, func(s *appspec.Spec) { s.Paused = true })
 		return errors.Join(err, lifecycle.AwaitPaused(f.ctx, f.client, f.instance))
 	}))
 	s.must(s.run(update("b")))
@@ -195,7 +195,7 @@ func (s *situation) secretReachesProgram() {
 		}
 	}
 	countReady := func() int { return lists.Count(s.nodes, func(n *node) bool { return len(n.vms.Ready()) > 0 }) }
-	s.must(s.shipAndFinish("app", ship.Request{Settings: ship.Settings{Replicas: 2, Replicate: run.Replication{Mode: crdt.ReplicateOff}}}))
+	s.must(s.shipAndFinish("app", ship.Request{Settings: ship.Settings{Replicas: 2, Replicate: run.Replication{Mode: appspec.ReplicateOff}}}))
 	var wasDown atomic.Bool
 	go func() {
 		for range time.Tick(200 * time.Millisecond) {

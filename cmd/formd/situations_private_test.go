@@ -17,7 +17,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/owner/data/backups"
 	"github.com/formthefog/formation/cmd/internal/owner/data/restore"
 	"github.com/formthefog/formation/cmd/internal/protocol/config"
-	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/fogvm/guestwire"
 	"github.com/formthefog/formation/internal/lists"
 )
@@ -41,7 +41,7 @@ func (s *situation) requireVariable(n *node, want string) {
 func (s *situation) listKeepers() []*node {
 	return lists.Filter(s.nodes, func(n *node) bool {
 		own, _ := n.state.View().Node(n.key)
-		return slices.ContainsFunc(n.state.View().Instances(), func(spec crdt.Spec) bool { return slices.Contains(own.Holds, spec.Pack) })
+		return slices.ContainsFunc(n.state.View().Instances(), func(spec appspec.Spec) bool { return slices.Contains(own.Holds, spec.Pack) })
 	})
 }
 

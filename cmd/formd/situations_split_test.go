@@ -10,7 +10,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/owner/app/ship"
 	"github.com/formthefog/formation/cmd/internal/owner/conn/client"
 	"github.com/formthefog/formation/cmd/internal/protocol/api"
-	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/internal/fence"
 	"github.com/formthefog/formation/store/run"
 )
@@ -64,7 +64,7 @@ func (s *situation) passwordMeetsDeletion() {
 
 func (s *situation) keepOnlyHost(host *node) {
 	s.must(s.run(func(f *form) error {
-		return f.updateSettings(ship.Settings{On: []string{host.cfg.Name}, Replicate: run.Replication{Mode: crdt.ReplicateOff}, LeaveNow: true})
+		return f.updateSettings(ship.Settings{On: []string{host.cfg.Name}, Replicate: run.Replication{Mode: appspec.ReplicateOff}, LeaveNow: true})
 	}))
 }
 
@@ -105,7 +105,7 @@ func (s *situation) fenceEndsWhileHolderIsDown() {
 	s.must(s.run((*form).setFence))
 	s.split(func() {}, func() {
 		s.must(s.run(func(f *form) error {
-			return edit.Spec(f.ctx, f.client, f.instance, func(spec *crdt.Spec) { spec.SetFence(fence.Fence{}) })
+			return edit.Spec(f.ctx, f.client, f.instance, func(spec *appspec.Spec) { spec.SetFence(fence.Fence{}) })
 		}))
 		s.must(s.run((*form).delete))
 	})
@@ -121,7 +121,7 @@ func (s *situation) fenceEndsWhileHolderIsDown() {
 func (s *situation) winWithOtherChanges() {
 	for n := range 4 {
 		s.must(s.run(func(f *form) error {
-			return edit.Spec(f.ctx, f.client, f.instance, func(spec *crdt.Spec) { spec.Domains = append(spec.Domains, fileDomain(n)) })
+			return edit.Spec(f.ctx, f.client, f.instance, func(spec *appspec.Spec) { spec.Domains = append(spec.Domains, fileDomain(n)) })
 		}))
 	}
 }
@@ -169,9 +169,9 @@ func (s *situation) copiesMeetOtherChanges() {
 		s.must(s.run(func(f *form) error { return f.updateSettings(ship.Settings{Replicate: run.Replication{Mode: mode}}) }))
 	}
 	s.shipAndAwaitStandbys(1)
-	replicate(crdt.ReplicateOff)
+	replicate(appspec.ReplicateOff)
 	s.awaitRest()
-	s.split(func() { replicate(crdt.ReplicateSync) }, s.winWithOtherChanges)
+	s.split(func() { replicate(appspec.ReplicateSync) }, s.winWithOtherChanges)
 	s.awaitStandbys(1)
 	s.writeAndCheckRows(s.holder())
 }

@@ -13,7 +13,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/owner/data/rollback"
 	"github.com/formthefog/formation/cmd/internal/protocol/api"
 	"github.com/formthefog/formation/cmd/internal/protocol/config"
-	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/fogvm/vmhost"
 	"github.com/formthefog/formation/internal/codes"
 	"github.com/formthefog/formation/internal/lists"
@@ -26,7 +26,7 @@ import (
 // longWait is more than any node waits before it takes a replica over.
 const longWait = 3 * time.Minute
 
-var withoutCopies = ship.Settings{Replicate: run.Replication{Mode: crdt.ReplicateOff}}
+var withoutCopies = ship.Settings{Replicate: run.Replication{Mode: appspec.ReplicateOff}}
 
 // shipBlog returns the holder once all nodes know that the blog has no data.
 func (s *situation) shipBlog(standbys int, settings ship.Settings) *node {

@@ -18,7 +18,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/protocol/api"
 	"github.com/formthefog/formation/cmd/internal/protocol/config"
 	"github.com/formthefog/formation/cmd/internal/protocol/tree"
-	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/automerge"
 	"github.com/formthefog/formation/crdt/statesync"
 	"github.com/formthefog/formation/crdt/stmt"
@@ -189,7 +189,7 @@ func dumpState(data string, f dumpFilter, stdout io.Writer) error {
 		}
 	}
 	if f.instance != "" {
-		if _, err := crdt.ParseDocID(f.instance); err != nil {
+		if _, err := appspec.ParseDocID(f.instance); err != nil {
 			return api.Problemf(api.ExitUsage, "--instance: %v", err).WithHint("give the instance's ID, not its name; form ls --json shows it")
 		}
 	}
@@ -231,8 +231,8 @@ func newDumpLine(f statesync.Found) dumpLine {
 
 func referencedInstances(st *stmt.Statement, body map[string]any) (out []string) {
 	add := func(v any) {
-		if b, ok := v.([]byte); ok && len(b) == len(crdt.DocID{}) {
-			out = append(out, crdt.DocID(b).String())
+		if b, ok := v.([]byte); ok && len(b) == len(appspec.DocID{}) {
+			out = append(out, appspec.DocID(b).String())
 		}
 	}
 	switch st.Kind {
@@ -253,7 +253,7 @@ func referencedInstances(st *stmt.Statement, body map[string]any) (out []string)
 		dev, _ := body["dev"].([]byte)
 		ctr, _ := body["ctr"].(int64)
 		if len(dev) == len(stmt.Key{}) && ctr >= 0 {
-			out = append(out, crdt.InstanceID(owner, stmt.Key(dev), uint64(ctr)).String())
+			out = append(out, appspec.InstanceID(owner, stmt.Key(dev), uint64(ctr)).String())
 		}
 	}
 	return out
@@ -272,8 +272,8 @@ func toJSONValue(field string, v any) any {
 		switch {
 		case slices.Contains(keyFields, field) && len(v) == len(stmt.Key{}):
 			return stmt.Key(v).String()
-		case slices.Contains(idFields, field) && len(v) == len(crdt.DocID{}):
-			return crdt.DocID(v).String()
+		case slices.Contains(idFields, field) && len(v) == len(appspec.DocID{}):
+			return appspec.DocID(v).String()
 		}
 		return hex.EncodeToString(v)
 	case []any:

@@ -23,6 +23,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/protocol/history"
 	"github.com/formthefog/formation/cmd/internal/protocol/packproof"
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/authors"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/fogvm/guestwire"
@@ -51,7 +52,7 @@ func newKeyring(t *testing.T) *keyring {
 		c.actsFor, k.clients[name] = stmt.KeyOf(owner.owner), c
 		k.submit(k.author.SetDevice(crdt.Device{Key: k.signer(name), Name: name, MeshKey: mesh}))
 	}
-	id, raws, err := k.author.Create(crdt.Spec{
+	id, raws, err := k.author.Create(appspec.Spec{
 		Name: "web", Pack: pack, Replicas: 1, VCPU: 1, MemoryBytes: 256 << 20, DiskBytes: 1 << 30, Delegates: []stmt.Key{k.signer("delegate")},
 	})
 	k.submit(raws, err)
@@ -281,7 +282,7 @@ func TestLimitedKeysReadAndDelegatesShip(t *testing.T) {
 	}
 	author, err := authors.NewDelegate(ci.owner, ci.actsFor, ci.net, raws)
 	if err == nil {
-		raws, err = author.Set(k.id, func(s *crdt.Spec) { s.Pack, s.PackProofs = pack, []string{proof} })
+		raws, err = author.Set(k.id, func(s *appspec.Spec) { s.Pack, s.PackProofs = pack, []string{proof} })
 	}
 	if err == nil {
 		_, err = c.Submit(ctx, raws)

@@ -14,6 +14,7 @@ import (
 	am "github.com/automerge/automerge-go"
 
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/stmt"
 )
 
@@ -39,7 +40,7 @@ type engine struct {
 	// mu makes transactions atomic; the library locks only single calls.
 	mu      sync.Mutex
 	limit   int
-	docs    map[crdt.DocID]*doc
+	docs    map[appspec.DocID]*doc
 	open    *list.List // of *doc, most recently used first
 	dropped int
 }
@@ -52,10 +53,10 @@ type doc struct {
 }
 
 func newEngine(limit int) *engine {
-	return &engine{limit: limit, docs: map[crdt.DocID]*doc{}, open: list.New()}
+	return &engine{limit: limit, docs: map[appspec.DocID]*doc{}, open: list.New()}
 }
 
-func (e *engine) Root(id crdt.DocID, root crdt.Change) error {
+func (e *engine) Root(id appspec.DocID, root crdt.Change) error {
 	e.mu.Lock()
 	defer e.mu.Unlock()
 	d := &doc{am: am.New(), hashes: map[stmt.ID]am.ChangeHash{}}
@@ -70,7 +71,7 @@ func (e *engine) Root(id crdt.DocID, root crdt.Change) error {
 	return e.closeOldest()
 }
 
-func (e *engine) Apply(id crdt.DocID, c crdt.Change) error {
+func (e *engine) Apply(id appspec.DocID, c crdt.Change) error {
 	e.mu.Lock()
 	defer e.mu.Unlock()
 	if err := e.applyChange(id, c); err != nil {
@@ -79,7 +80,7 @@ func (e *engine) Apply(id crdt.DocID, c crdt.Change) error {
 	return nil
 }
 
-func (e *engine) applyChange(id crdt.DocID, c crdt.Change) error {
+func (e *engine) applyChange(id appspec.DocID, c crdt.Change) error {
 	d, err := e.openDoc(id)
 	if err != nil {
 		return err
@@ -137,7 +138,7 @@ func replayChange(doc *am.Doc, c crdt.Change) (am.ChangeHash, error) {
 	return h, nil
 }
 
-func (e *engine) Values(id crdt.DocID) (map[string][]byte, error) {
+func (e *engine) Values(id appspec.DocID) (map[string][]byte, error) {
 	e.mu.Lock()
 	defer e.mu.Unlock()
 	d, err := e.openDoc(id)
@@ -160,13 +161,13 @@ func (e *engine) Values(id crdt.DocID) (map[string][]byte, error) {
 	return out, nil
 }
 
-func (e *engine) Drop(id crdt.DocID) {
+func (e *engine) Drop(id appspec.DocID) {
 	e.mu.Lock()
 	defer e.mu.Unlock()
 	e.dropDoc(id)
 }
 
-func (e *engine) dropDoc(id crdt.DocID) {
+func (e *engine) dropDoc(id appspec.DocID) {
 	d := e.docs[id]
 	if d == nil {
 		return
@@ -179,7 +180,7 @@ func (e *engine) dropDoc(id crdt.DocID) {
 }
 
 // openDoc opens a document and marks it as the most recently used.
-func (e *engine) openDoc(id crdt.DocID) (*doc, error) {
+func (e *engine) openDoc(id appspec.DocID) (*doc, error) {
 	d := e.docs[id]
 	if d == nil {
 		return nil, crdt.ErrNotFound

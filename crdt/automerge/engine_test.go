@@ -16,6 +16,7 @@ import (
 	"pgregory.net/rapid"
 
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/authors"
 	"github.com/formthefog/formation/crdt/stmt"
 )
@@ -44,7 +45,7 @@ func history(t *rapid.T) []crdt.Change {
 		}
 		for _, k := range keys {
 			if rapid.Bool().Draw(t, "set") || k == "a" {
-				c.Ops = append(c.Ops, crdt.Op{Key: k, Value: rapid.SampledFrom(values).Draw(t, "value")})
+				c.Ops = append(c.Ops, appspec.Op{Key: k, Value: rapid.SampledFrom(values).Draw(t, "value")})
 			}
 		}
 		c.ID = sha256.Sum256(binary.BigEndian.AppendUint64(a.id[:], a.seq))
@@ -103,7 +104,7 @@ func causal(t *rapid.T, changes []crdt.Change) []crdt.Change {
 	return out
 }
 
-func replayAll(t *rapid.T, e crdt.SpecEngine, id crdt.DocID, changes []crdt.Change) map[string][]byte {
+func replayAll(t *rapid.T, e crdt.SpecEngine, id appspec.DocID, changes []crdt.Change) map[string][]byte {
 	if err := e.Root(id, changes[0]); err != nil {
 		t.Fatalf("root: %v", err)
 	}
@@ -127,15 +128,15 @@ func TestEqualsModel(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		changes := history(t)
 		n++
-		want := replayAll(t, crdt.NewModel(), crdt.DocID{1}, changes)
+		want := replayAll(t, crdt.NewModel(), appspec.DocID{1}, changes)
 		for i := range 3 {
-			got := replayAll(t, e, crdt.DocID{byte(n), byte(i)}, causal(t, changes))
+			got := replayAll(t, e, appspec.DocID{byte(n), byte(i)}, causal(t, changes))
 			if fmt.Sprint(got) != fmt.Sprint(want) {
 				t.Fatalf("automerge %v, model %v", got, want)
 			}
 		}
 		for i := range 3 { // the first of them has been closed by now
-			got, err := e.Values(crdt.DocID{byte(n), byte(i)})
+			got, err := e.Values(appspec.DocID{byte(n), byte(i)})
 			if err != nil || fmt.Sprint(got) != fmt.Sprint(want) {
 				t.Fatalf("after reopening: automerge %v (%v), model %v", got, err, want)
 			}
@@ -145,40 +146,40 @@ func TestEqualsModel(t *testing.T) {
 
 func TestClosedDocumentsTakeChanges(t *testing.T) {
 	e := newEngine(1)
-	root := crdt.Change{ID: stmt.ID{1}, Actor: crdt.ActorID{1}, Seq: 1, Ops: []crdt.Op{{Key: "a", Value: []byte{1}}}}
+	root := crdt.Change{ID: stmt.ID{1}, Actor: crdt.ActorID{1}, Seq: 1, Ops: []appspec.Op{{Key: "a", Value: []byte{1}}}}
 	for i := range byte(3) {
-		if err := e.Root(crdt.DocID{i}, root); err != nil {
+		if err := e.Root(appspec.DocID{i}, root); err != nil {
 			t.Fatal(err)
 		}
 	}
-	next := crdt.Change{ID: stmt.ID{2}, Actor: crdt.ActorID{1}, Seq: 2, Deps: []stmt.ID{{1}}, Ops: []crdt.Op{{Key: "a", Value: []byte{2}}}}
-	if err := e.Apply(crdt.DocID{0}, next); err != nil {
+	next := crdt.Change{ID: stmt.ID{2}, Actor: crdt.ActorID{1}, Seq: 2, Deps: []stmt.ID{{1}}, Ops: []appspec.Op{{Key: "a", Value: []byte{2}}}}
+	if err := e.Apply(appspec.DocID{0}, next); err != nil {
 		t.Fatal(err)
 	}
 	for i, want := range []byte{2, 1, 1} {
-		vals, err := e.Values(crdt.DocID{byte(i)})
+		vals, err := e.Values(appspec.DocID{byte(i)})
 		if err != nil || !bytes.Equal(vals["a"], []byte{want}) {
 			t.Fatalf("document %d: %v %v", i, vals, err)
 		}
 	}
-	e.Drop(crdt.DocID{0})
-	if _, err := e.Values(crdt.DocID{0}); err == nil {
+	e.Drop(appspec.DocID{0})
+	if _, err := e.Values(appspec.DocID{0}); err == nil {
 		t.Fatal("Values succeeded for a dropped document")
 	}
 }
 
 func TestRefusesChangesThatWouldCorrupt(t *testing.T) {
 	e := New()
-	ok := crdt.Change{ID: stmt.ID{1}, Actor: crdt.ActorID{1}, Seq: 1, Ops: []crdt.Op{{Key: "a", Value: []byte{1}}}}
-	if err := e.Root(crdt.DocID{}, ok); err != nil {
+	ok := crdt.Change{ID: stmt.ID{1}, Actor: crdt.ActorID{1}, Seq: 1, Ops: []appspec.Op{{Key: "a", Value: []byte{1}}}}
+	if err := e.Root(appspec.DocID{}, ok); err != nil {
 		t.Fatal(err)
 	}
 	bad := ok
 	bad.ID, bad.Seq, bad.Deps, bad.Time = stmt.ID{2}, 2, []stmt.ID{{1}}, -1<<63
-	if err := e.Apply(crdt.DocID{}, bad); err == nil {
+	if err := e.Apply(appspec.DocID{}, bad); err == nil {
 		t.Fatal("a change with a timestamp that would corrupt the document was accepted")
 	}
-	if vals, err := e.Values(crdt.DocID{}); err != nil || len(vals) != 1 {
+	if vals, err := e.Values(appspec.DocID{}); err != nil || len(vals) != 1 {
 		t.Fatalf("after the refused change: values %v, error %v; want one value", vals, err)
 	}
 }
@@ -215,15 +216,15 @@ func TestStatesAgree(t *testing.T) {
 	}
 	var ids []string
 	for i := range 3 {
-		id, raws, err := author().Create(crdt.Spec{Name: fmt.Sprintf("app-%d", i), Env: map[string]string{"A": "1", "B": "2"}})
+		id, raws, err := author().Create(appspec.Spec{Name: fmt.Sprintf("app-%d", i), Env: map[string]string{"A": "1", "B": "2"}})
 		apply(raws, err)
 		ids = append(ids, id)
 	}
 	for i := range 45 {
 		one, two := author(), author()
 		id := ids[i%10%3*(i%5/4)] // mostly the first, so that it is re-rooted
-		apply(one.Set(id, func(s *crdt.Spec) { s.Replicas, s.Region = i%7, fmt.Sprint(i) }))
-		apply(two.Set(id, func(s *crdt.Spec) {
+		apply(one.Set(id, func(s *appspec.Spec) { s.Replicas, s.Region = i%7, fmt.Sprint(i) }))
+		apply(two.Set(id, func(s *appspec.Spec) {
 			s.Replicas = i % 5
 			delete(s.Env, "B")
 			s.Env[fmt.Sprint("K", i%3)] = fmt.Sprint(i)

@@ -5,7 +5,7 @@ import (
 	"strconv"
 	"strings"
 
-	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/stmt"
 )
 
@@ -65,7 +65,7 @@ func Parse(name, zone string) (Ref, bool) {
 	switch len(labels) {
 	case 2:
 		slot, err := strconv.Atoi(labels[0])
-		if err != nil || strconv.Itoa(slot) != labels[0] || slot < 0 || slot >= crdt.MaxReplicas {
+		if err != nil || strconv.Itoa(slot) != labels[0] || slot < 0 || slot >= appspec.MaxReplicas {
 			return Ref{}, false
 		}
 		r.Slot = slot

@@ -25,16 +25,16 @@ import (
 	"slices"
 	"strconv"
 
-	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/reach"
 	"github.com/formthefog/formation/crdt/stmt"
 )
 
 // State is the input from which the names are computed.
 type State interface {
-	Instances() []crdt.Spec
+	Instances() []appspec.Spec
 	// Replicas returns the result of [reach.Replicas].
-	Replicas(spec *crdt.Spec) []reach.Party
+	Replicas(spec *appspec.Spec) []reach.Party
 	// Addresses returns the addresses that a party has claimed and won. A zero Addr means none.
 	Addresses(reach.Party) (a4, a6 netip.Addr)
 }
@@ -73,7 +73,7 @@ const (
 
 // Of returns the sorted names of all instances, and the problems with some of them.
 func Of(s State, cfg Config) (out []Name, problems []error) {
-	specs, of := s.Instances(), map[stmt.Key][]*crdt.Spec{}
+	specs, of := s.Instances(), map[stmt.Key][]*appspec.Spec{}
 	for i := range specs {
 		of[specs[i].Owner] = append(of[specs[i].Owner], &specs[i])
 	}
@@ -111,7 +111,7 @@ func (cfg Config) targetsOf(s State, host string, p reach.Party) []Target {
 
 // OfOwner returns the names of an owner's instances, as [Of] does.
 func OfOwner(s State, cfg Config, owner stmt.Key) ([]Name, []error) {
-	all, of := s.Instances(), []*crdt.Spec(nil)
+	all, of := s.Instances(), []*appspec.Spec(nil)
 	for i := range all {
 		if all[i].Owner == owner {
 			of = append(of, &all[i])
@@ -121,7 +121,7 @@ func OfOwner(s State, cfg Config, owner stmt.Key) ([]Name, []error) {
 }
 
 // ofOwner takes one owner's instances sorted by ID, and reorders them.
-func ofOwner(s State, cfg Config, specs []*crdt.Spec) (out []Name, problems []error) {
+func ofOwner(s State, cfg Config, specs []*appspec.Spec) (out []Name, problems []error) {
 	if len(specs) == 0 {
 		return nil, nil
 	}
@@ -132,7 +132,7 @@ func ofOwner(s State, cfg Config, specs []*crdt.Spec) (out []Name, problems []er
 	}
 	label := Label(owner)
 	specs = withServices(specs)
-	slices.SortStableFunc(specs, func(a, b *crdt.Spec) int { return cmp.Compare(a.Name, b.Name) })
+	slices.SortStableFunc(specs, func(a, b *appspec.Spec) int { return cmp.Compare(a.Name, b.Name) })
 	for same := range groupByName(specs) {
 		spec, name := same[0], same[0].Name+"."+label
 		if len(same) > 1 {
@@ -146,8 +146,8 @@ func ofOwner(s State, cfg Config, specs []*crdt.Spec) (out []Name, problems []er
 }
 
 // groupByName yields the instances of each name as one slice.
-func groupByName(sorted []*crdt.Spec) func(yield func([]*crdt.Spec) bool) {
-	return func(yield func([]*crdt.Spec) bool) {
+func groupByName(sorted []*appspec.Spec) func(yield func([]*appspec.Spec) bool) {
+	return func(yield func([]*appspec.Spec) bool) {
 		for len(sorted) > 0 {
 			n := 1
 			for n < len(sorted) && sorted[n].Name == sorted[0].Name {
@@ -162,7 +162,7 @@ func groupByName(sorted []*crdt.Spec) func(yield func([]*crdt.Spec) bool) {
 }
 
 // ofInstance returns the names of an instance and of each of its slots.
-func ofInstance(s State, cfg Config, spec *crdt.Spec, name string) []Name {
+func ofInstance(s State, cfg Config, spec *appspec.Spec, name string) []Name {
 	out := make([]Name, 1, 1+spec.Replicas)
 	out[0] = Name{Name: name, Ports: servicePorts(spec.Expose)}
 	for slot := range spec.Replicas {

@@ -11,25 +11,26 @@ import (
 	"pgregory.net/rapid"
 
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/reach"
 	"github.com/formthefog/formation/crdt/stmt"
 )
 
 // world is a fake State.
 type world struct {
-	specs  []crdt.Spec
+	specs  []appspec.Spec
 	claims []crdt.Claim
 	dead   map[stmt.Key]bool
 	barred map[stmt.Key]bool
 }
 
-func (w *world) Instances() []crdt.Spec { return w.specs }
+func (w *world) Instances() []appspec.Spec { return w.specs }
 func (w *world) Claims(id string) []crdt.Claim {
 	return slices.DeleteFunc(slices.Clone(w.claims), func(c crdt.Claim) bool { return c.Instance != id })
 }
-func (w *world) MayRun(_ *crdt.Spec, node stmt.Key) bool { return !w.barred[node] }
+func (w *world) MayRun(_ *appspec.Spec, node stmt.Key) bool { return !w.barred[node] }
 
-func (w *world) Replicas(spec *crdt.Spec) []reach.Party { return reach.Replicas(w, *spec) }
+func (w *world) Replicas(spec *appspec.Spec) []reach.Party { return reach.Replicas(w, *spec) }
 
 func (w *world) Addresses(p reach.Party) (a4, a6 netip.Addr) {
 	if p.Instance == "" {
@@ -43,8 +44,8 @@ func (w *world) config() Config { return Config{Alive: func(n stmt.Key) bool { r
 func owner(n byte) stmt.Key { return stmt.Key{'o', n} }
 func node(n byte) stmt.Key  { return stmt.Key{'n', n} }
 
-func spec(id, name string, o stmt.Key, replicas int, expose ...string) crdt.Spec {
-	return crdt.Spec{ID: id, Name: name, Owner: o, Replicas: replicas, Expose: expose}
+func spec(id, name string, o stmt.Key, replicas int, expose ...string) appspec.Spec {
+	return appspec.Spec{ID: id, Name: name, Owner: o, Replicas: replicas, Expose: expose}
 }
 
 // claim adds a ready claim of node n.
@@ -79,7 +80,7 @@ func text(names []Name) string {
 
 func two() *world {
 	return &world{
-		specs:  []crdt.Spec{spec("a", "app", owner(1), 2, "8080/tcp", "53/udp"), spec("b", "app", owner(2), 1)},
+		specs:  []appspec.Spec{spec("a", "app", owner(1), 2, "8080/tcp", "53/udp"), spec("b", "app", owner(2), 1)},
 		claims: []crdt.Claim{claim("a", owner(1), 0, 1, 1), claim("a", owner(1), 1, 2, 1), claim("b", owner(2), 0, 1, 1)},
 		dead:   map[stmt.Key]bool{}, barred: map[stmt.Key]bool{},
 	}
@@ -166,7 +167,7 @@ func TestBounds(t *testing.T) {
 // Every answer belongs to the newest claim on its slot that is ready and on a live node.
 func TestNamesResolveOnlyToLiveReplicas(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
-		w := &world{specs: []crdt.Spec{spec("a", "app", owner(1), 3), spec("b", "web", owner(1), 2)}, dead: map[stmt.Key]bool{}}
+		w := &world{specs: []appspec.Spec{spec("a", "app", owner(1), 3), spec("b", "web", owner(1), 2)}, dead: map[stmt.Key]bool{}}
 		for i := range rapid.IntRange(0, 12).Draw(t, "claims") {
 			id := rapid.SampledFrom([]string{"a", "b"}).Draw(t, "instance")
 			c := claim(id, owner(1), rapid.IntRange(0, 3).Draw(t, "slot"), byte(i), uint64(rapid.IntRange(1, 9).Draw(t, "generation")*100+i))

@@ -4,7 +4,7 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/stmt"
 )
 
@@ -52,11 +52,11 @@ func Services(instance string, env map[string]string) (out []Service) {
 
 // withServices adds a copy of a spec under the name of each further service in its VM. An instance
 // of that name wins.
-func withServices(specs []*crdt.Spec) []*crdt.Spec {
+func withServices(specs []*appspec.Spec) []*appspec.Spec {
 	all := slices.Clone(specs)
 	for _, spec := range specs {
 		for _, s := range Services(spec.Name, spec.Env) {
-			if s.Instance != "" && !slices.ContainsFunc(specs, func(o *crdt.Spec) bool { return o.Name == s.Instance }) {
+			if s.Instance != "" && !slices.ContainsFunc(specs, func(o *appspec.Spec) bool { return o.Name == s.Instance }) {
 				further := *spec
 				further.Name = s.Instance
 				all = append(all, &further)

@@ -4,7 +4,7 @@ import (
 	"fmt"
 	"testing"
 
-	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/stmt"
 )
 
@@ -18,11 +18,11 @@ func TestNamesOfServices(t *testing.T) {
 			t.Errorf("%s: got %s, want %s", instance, got, want)
 		}
 	}
-	shared := &crdt.Spec{Name: "shop-my-web", Env: env}
-	if all := withServices([]*crdt.Spec{shared}); len(all) != 2 || all[1].Name != "shop-cron-job" {
+	shared := &appspec.Spec{Name: "shop-my-web", Env: env}
+	if all := withServices([]*appspec.Spec{shared}); len(all) != 2 || all[1].Name != "shop-cron-job" {
 		t.Errorf("the further service has no name: %v", all)
 	}
-	if all := withServices([]*crdt.Spec{shared, {Name: "shop-cron-job"}}); len(all) != 2 {
+	if all := withServices([]*appspec.Spec{shared, {Name: "shop-cron-job"}}); len(all) != 2 {
 		t.Errorf("a service took the name of an instance: %v", all)
 	}
 }

@@ -4,6 +4,7 @@ import (
 	"testing"
 
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 )
 
 func TestAPackRunsOnlyOnItsArchitecture(t *testing.T) {
@@ -22,7 +23,7 @@ func TestAPackRunsOnlyOnItsArchitecture(t *testing.T) {
 		{"arm64", "", "its processor is amd64, and the pack is for arm64"},
 	} {
 		node := Candidate{Alive: true, Labels: labels(c.node), Total: crdt.Resources{CPUs: 1, Memory: 1 << 30, Disk: 1 << 40}}
-		if ok, reason := Eligible(crdt.Spec{Labels: labels(c.pack)}, node); reason != c.reason || ok != (reason == "") {
+		if ok, reason := Eligible(appspec.Spec{Labels: labels(c.pack)}, node); reason != c.reason || ok != (reason == "") {
 			t.Errorf("pack %q on node %q: %v, %q; want %q", c.pack, c.node, ok, reason, c.reason)
 		}
 	}

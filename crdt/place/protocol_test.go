@@ -4,6 +4,7 @@ import (
 	"testing"
 
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 )
 
 func TestNodeRunsSpecsUpToItsProtocolNumber(t *testing.T) {
@@ -18,7 +19,7 @@ func TestNodeRunsSpecsUpToItsProtocolNumber(t *testing.T) {
 		runs       bool
 	}{{"", "", true}, {"", "2", true}, {"2", "2", true}, {"2", "10", true}, {"2", "", false}, {"3", "2", false}, {"2", "-1", false}, {"2", "new", false}} {
 		node := Candidate{Alive: true, Labels: labels(c.node), Total: crdt.Resources{CPUs: 4, Memory: 8 << 30, Disk: 100 << 30}}
-		if runs, why := Eligible(crdt.Spec{Labels: labels(c.spec)}, node); runs != c.runs {
+		if runs, why := Eligible(appspec.Spec{Labels: labels(c.spec)}, node); runs != c.runs {
 			t.Errorf("spec %q, node %q: runs %v (%s)", c.spec, c.node, runs, why)
 		}
 	}

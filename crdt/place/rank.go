@@ -32,6 +32,7 @@ import (
 	"strings"
 
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/stmt"
 )
 
@@ -67,7 +68,7 @@ const UnvouchedWeight = 64
 
 // Believed returns c as the owner of spec has reason to believe it. The owner believes a node that it
 // names or operates. A vouch limits the node's size; under a named key it also sets region and domain.
-func Believed(spec *crdt.Spec, c Candidate) Candidate {
+func Believed(spec *appspec.Spec, c Candidate) Candidate {
 	v, vouched := spec.VouchFor(c.Key)
 	if vouched || spec.Names(c.Key, c.Operator) || !c.Operator.IsZero() && c.Operator == spec.Owner {
 		c.Unvouched = false
@@ -95,7 +96,7 @@ func (c Candidate) Weight() uint64 {
 // Eligible reports whether c may run spec, and if not, gives a one-line reason. It checks
 // constraints and total capacity. Free capacity is the planner's concern, and must not change a
 // ranking.
-func Eligible(spec crdt.Spec, c Candidate) (ok bool, reason string) {
+func Eligible(spec appspec.Spec, c Candidate) (ok bool, reason string) {
 	c = Believed(&spec, c)
 	switch {
 	case !c.Alive:
@@ -162,12 +163,12 @@ func sortedKeys(m map[string]string) []string {
 // Order returns the keys of the eligible candidates, best first. The first spec.Replicas should run
 // the instance. Nodes are sorted by score, except that every failure domain gets one node before
 // any gets a second.
-func Order(spec crdt.Spec, cands []Candidate) []stmt.Key {
+func Order(spec appspec.Spec, cands []Candidate) []stmt.Key {
 	return spreadOverDomains(scoreCandidates(spec, cands), nil)
 }
 
 // scoreCandidates returns the eligible candidates, best score first.
-func scoreCandidates(spec crdt.Spec, cands []Candidate) []scoredNode {
+func scoreCandidates(spec appspec.Spec, cands []Candidate) []scoredNode {
 	list := make([]scoredNode, 0, len(cands))
 	for _, c := range cands {
 		if ok, _ := Eligible(spec, c); ok {
@@ -187,7 +188,7 @@ func scoreCandidates(spec crdt.Spec, cands []Candidate) []scoredNode {
 //
 // held maps each node to the slot of this instance that it claims, and may be nil. A slot prefers
 // its holder, if that is eligible. The other slots, lowest first, prefer the best remaining nodes.
-func Rank(spec crdt.Spec, slot int, cands []Candidate, held map[stmt.Key]int) []stmt.Key {
+func Rank(spec appspec.Spec, slot int, cands []Candidate, held map[stmt.Key]int) []stmt.Key {
 	return rankScored(scoreCandidates(spec, cands), max(spec.Replicas, slot+1), slot, held)
 }
 
@@ -290,32 +291,32 @@ const (
 
 // Need returns the resources of one replica of spec. It applies the defaults and the upper limits,
 // so no field is zero and sums cannot overflow.
-func Need(spec crdt.Spec) crdt.Resources {
+func Need(spec appspec.Spec) crdt.Resources {
 	r := crdt.Resources{CPUs: spec.VCPU, Memory: spec.MemoryBytes, Disk: spec.DiskBytes}
 	r.CPUs = cmp.Or(r.CPUs, DefaultVCPU)
 	r.Memory = cmp.Or(r.Memory, DefaultMemory)
 	r.Disk = cmp.Or(r.Disk, DefaultDisk)
 	return crdt.Resources{
-		CPUs: min(max(r.CPUs, 1), crdt.MaxVCPU), Memory: min(r.Memory, crdt.MaxMemory), Disk: min(r.Disk, crdt.MaxDisk),
+		CPUs: min(max(r.CPUs, 1), appspec.MaxVCPU), Memory: min(r.Memory, appspec.MaxMemory), Disk: min(r.Disk, appspec.MaxDisk),
 	}
 }
 
 // Room returns the part of Need that a replica takes from its node's offer. Quotas count all of Need.
-func Room(spec crdt.Spec) crdt.Resources {
+func Room(spec appspec.Spec) crdt.Resources {
 	r := Need(spec)
 	r.Memory -= spec.BorrowedMemory()
 	return r
 }
 
 // OutOfBounds returns a one-line reason if one of spec's sizes is not allowed, or else "".
-func OutOfBounds(spec crdt.Spec) string {
+func OutOfBounds(spec appspec.Spec) string {
 	switch {
-	case spec.VCPU < 0 || spec.VCPU > crdt.MaxVCPU:
-		return fmt.Sprintf("%d vCPUs, allowed are 1 to %d", spec.VCPU, crdt.MaxVCPU)
-	case spec.MemoryBytes != 0 && (spec.MemoryBytes < MinMemory || spec.MemoryBytes > crdt.MaxMemory):
-		return fmt.Sprintf("%d MiB of memory, allowed are %d to %d", spec.MemoryBytes>>20, MinMemory>>20, uint64(crdt.MaxMemory>>20))
-	case spec.DiskBytes != 0 && (spec.DiskBytes < MinDisk || spec.DiskBytes > crdt.MaxDisk):
-		return fmt.Sprintf("%d MiB of disk, allowed are %d GiB to %d GiB", spec.DiskBytes>>20, MinDisk>>30, crdt.MaxDisk>>30)
+	case spec.VCPU < 0 || spec.VCPU > appspec.MaxVCPU:
+		return fmt.Sprintf("%d vCPUs, allowed are 1 to %d", spec.VCPU, appspec.MaxVCPU)
+	case spec.MemoryBytes != 0 && (spec.MemoryBytes < MinMemory || spec.MemoryBytes > appspec.MaxMemory):
+		return fmt.Sprintf("%d MiB of memory, allowed are %d to %d", spec.MemoryBytes>>20, MinMemory>>20, uint64(appspec.MaxMemory>>20))
+	case spec.DiskBytes != 0 && (spec.DiskBytes < MinDisk || spec.DiskBytes > appspec.MaxDisk):
+		return fmt.Sprintf("%d MiB of disk, allowed are %d GiB to %d GiB", spec.DiskBytes>>20, MinDisk>>30, appspec.MaxDisk>>30)
 	}
 	return ""
 }

@@ -8,6 +8,7 @@ import (
 	"strings"
 
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/stmt"
 )
 
@@ -50,7 +51,7 @@ type fieldKey struct {
 	need                               crdt.Resources
 }
 
-func keyOf(spec crdt.Spec) fieldKey {
+func keyOf(spec appspec.Spec) fieldKey {
 	k := fieldKey{id: spec.ID, region: spec.Region, gpu: spec.GPU, critical: len(spec.Critical) > 0, need: Room(spec), owner: spec.Owner}
 	for _, list := range spec.Vouches {
 		for i, b := range list.Sum {
@@ -144,11 +145,11 @@ type scoredID struct {
 	id            int32
 }
 
-func (f *Field) scoreFor(spec *crdt.Spec, id int32) scoredID {
+func (f *Field) scoreFor(spec *appspec.Spec, id int32) scoredID {
 	return scoredID{scoreOf(spec.ID, f.all[id].Key), f.weightFor(spec, id), id}
 }
 
-func (f *Field) weightFor(spec *crdt.Spec, id int32) uint64 {
+func (f *Field) weightFor(spec *appspec.Spec, id int32) uint64 {
 	if len(spec.Vouches)+len(spec.Operators) == 0 && f.all[id].Operator.IsZero() {
 		return f.weights[id]
 	}
@@ -164,7 +165,7 @@ func (f *Field) compareScores(a, b scoredID) int {
 }
 
 // rankingFor returns the up-to-date ranking for spec. It may include departed candidates.
-func (f *Field) rankingFor(spec *crdt.Spec) *cachedRanking {
+func (f *Field) rankingFor(spec *appspec.Spec) *cachedRanking {
 	key := keyOf(*spec)
 	l := f.lists[key]
 	if l == nil {
@@ -190,7 +191,7 @@ func (f *Field) rankingFor(spec *crdt.Spec) *cachedRanking {
 	return l
 }
 
-func (f *Field) isEligible(spec *crdt.Spec, id int32) bool {
+func (f *Field) isEligible(spec *appspec.Spec, id int32) bool {
 	if len(spec.Labels) > len(f.all[id].Labels) {
 		return false // without sorting the labels to name the first that is missing
 	}
@@ -199,7 +200,7 @@ func (f *Field) isEligible(spec *crdt.Spec, id int32) bool {
 }
 
 // rankBest scores all eligible candidates, and sorts only the best.
-func (f *Field) rankBest(spec *crdt.Spec) *cachedRanking {
+func (f *Field) rankBest(spec *appspec.Spec) *cachedRanking {
 	best := make([]scoredID, 0, f.best+1)
 	whole := true
 	for _, id := range f.byAt {
@@ -222,7 +223,7 @@ func (f *Field) rankBest(spec *crdt.Spec) *cachedRanking {
 }
 
 // rankRest sorts the candidates that rankBest left out.
-func (f *Field) rankRest(spec *crdt.Spec, l *cachedRanking) {
+func (f *Field) rankRest(spec *appspec.Spec, l *cachedRanking) {
 	var rest []scoredID
 	last := f.scoreFor(spec, l.ids[len(l.ids)-1])
 	for _, id := range f.byAt {
@@ -248,7 +249,7 @@ func idsOf(draws []scoredID, ids []int32) []int32 {
 
 // iterateByScore returns an iterator over the eligible candidates that able accepts, best score
 // first.
-func (f *Field) iterateByScore(spec *crdt.Spec, able func(i int) bool) (next func() (id int32, ok bool)) {
+func (f *Field) iterateByScore(spec *appspec.Spec, able func(i int) bool) (next func() (id int32, ok bool)) {
 	l, i := f.rankingFor(spec), 0
 	return func() (int32, bool) {
 		for {
@@ -270,7 +271,7 @@ func (f *Field) iterateByScore(spec *crdt.Spec, able func(i int) bool) (next fun
 // Order is like the function [Order], for the candidates that able accepts. It yields their
 // indexes, and computes only as many as the caller consumes. It calls able once for each candidate
 // that it examines, in score order.
-func (f *Field) Order(spec crdt.Spec, able func(i int) bool) iter.Seq[int] {
+func (f *Field) Order(spec appspec.Spec, able func(i int) bool) iter.Seq[int] {
 	return func(yield func(int) bool) {
 		if len(spec.Operators) > 0 && len(spec.Vouches) > 0 { // its nodes are few, and have other domains
 			at := map[stmt.Key]int{}
@@ -310,12 +311,12 @@ func (f *Field) Order(spec crdt.Spec, able func(i int) bool) iter.Seq[int] {
 }
 
 // Rank is like the function [Rank], for the candidates that able accepts.
-func (f *Field) Rank(spec crdt.Spec, slot int, able func(i int) bool, held map[stmt.Key]int) []stmt.Key {
+func (f *Field) Rank(spec appspec.Spec, slot int, able func(i int) bool, held map[stmt.Key]int) []stmt.Key {
 	return rankScored(f.listByScore(&spec, able, nil), max(spec.Replicas, slot+1), slot, held)
 }
 
 // listByScore returns all results of iterateByScore. It notes their indexes in at, unless that is nil.
-func (f *Field) listByScore(spec *crdt.Spec, able func(i int) bool, at map[stmt.Key]int) (list []scoredNode) {
+func (f *Field) listByScore(spec *appspec.Spec, able func(i int) bool, at map[stmt.Key]int) (list []scoredNode) {
 	next := f.iterateByScore(spec, able)
 	for id, ok := next(); ok; id, ok = next() {
 		list = append(list, scoredNode{key: f.all[id].Key, domain: DomainOf(Believed(spec, f.all[id]))})

@@ -8,6 +8,7 @@ import (
 	"pgregory.net/rapid"
 
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/stmt"
 )
 
@@ -64,7 +65,7 @@ func changed(t *rapid.T, before []Candidate) []Candidate {
 
 func compareOrders(t *rapid.T, f *Field, cands []Candidate) {
 	for range 8 {
-		spec := crdt.Spec{
+		spec := appspec.Spec{
 			ID: rapid.SampledFrom([]string{"a", "b"}).Draw(t, "id"), VCPU: rapid.IntRange(1, 4).Draw(t, "vcpu"),
 			Region: rapid.SampledFrom([]string{"", "north"}).Draw(t, "wanted"),
 		}

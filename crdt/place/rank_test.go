@@ -10,6 +10,7 @@ import (
 	"pgregory.net/rapid"
 
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/stmt"
 )
 
@@ -25,8 +26,8 @@ func fleet(n int, memory func(i int) uint64) []Candidate {
 
 func gib(n uint64) func(int) uint64 { return func(int) uint64 { return n << 30 } }
 
-func spec(i, replicas int) crdt.Spec {
-	return crdt.Spec{ID: fmt.Sprintf("instance-%d", i), Replicas: replicas, VCPU: 1, MemoryBytes: 1 << 28}
+func spec(i, replicas int) appspec.Spec {
+	return appspec.Spec{ID: fmt.Sprintf("instance-%d", i), Replicas: replicas, VCPU: 1, MemoryBytes: 1 << 28}
 }
 
 func without(cands []Candidate, k stmt.Key) []Candidate {
@@ -144,23 +145,23 @@ func TestEligible(t *testing.T) {
 	}
 	for _, tt := range []struct {
 		name string
-		spec crdt.Spec
+		spec appspec.Spec
 		with func(*Candidate)
 		want string
 	}{
-		{"plain", crdt.Spec{VCPU: 4, MemoryBytes: 8 << 30}, nil, ""},
-		{"dead", crdt.Spec{}, func(c *Candidate) { c.Alive = false }, "not alive"},
-		{"draining", crdt.Spec{}, func(c *Candidate) { c.Draining = true }, "draining"},
-		{"critical key unknown", crdt.Spec{Critical: []string{"tpm"}}, nil, "the spec needs a newer version: tpm"},
-		{"operator listed", crdt.Spec{Operators: []stmt.Key{op}}, nil, ""},
-		{"node listed", crdt.Spec{Operators: []stmt.Key{key(1)}}, nil, ""},
-		{"operator not listed", crdt.Spec{Operators: []stmt.Key{key(2)}}, nil, "not one of the instance's hosts"},
-		{"region", crdt.Spec{Region: "us"}, nil, `region "eu", wanted "us"`},
-		{"label", crdt.Spec{Labels: map[string]string{"disk": "ssd"}}, nil, ""},
-		{"label differs", crdt.Spec{Labels: map[string]string{"disk": "hdd"}}, nil, "label disk=hdd missing"},
-		{"gpu", crdt.Spec{GPU: "a100:2"}, nil, ""},
-		{"gpu count", crdt.Spec{GPU: "a100:3"}, nil, `GPU "a100:2", wanted "a100:3"`},
-		{"memory", crdt.Spec{MemoryBytes: 9 << 30}, nil, "too small: 8192 MiB of memory, needs 9216"},
+		{"plain", appspec.Spec{VCPU: 4, MemoryBytes: 8 << 30}, nil, ""},
+		{"dead", appspec.Spec{}, func(c *Candidate) { c.Alive = false }, "not alive"},
+		{"draining", appspec.Spec{}, func(c *Candidate) { c.Draining = true }, "draining"},
+		{"critical key unknown", appspec.Spec{Critical: []string{"tpm"}}, nil, "the spec needs a newer version: tpm"},
+		{"operator listed", appspec.Spec{Operators: []stmt.Key{op}}, nil, ""},
+		{"node listed", appspec.Spec{Operators: []stmt.Key{key(1)}}, nil, ""},
+		{"operator not listed", appspec.Spec{Operators: []stmt.Key{key(2)}}, nil, "not one of the instance's hosts"},
+		{"region", appspec.Spec{Region: "us"}, nil, `region "eu", wanted "us"`},
+		{"label", appspec.Spec{Labels: map[string]string{"disk": "ssd"}}, nil, ""},
+		{"label differs", appspec.Spec{Labels: map[string]string{"disk": "hdd"}}, nil, "label disk=hdd missing"},
+		{"gpu", appspec.Spec{GPU: "a100:2"}, nil, ""},
+		{"gpu count", appspec.Spec{GPU: "a100:3"}, nil, `GPU "a100:2", wanted "a100:3"`},
+		{"memory", appspec.Spec{MemoryBytes: 9 << 30}, nil, "too small: 8192 MiB of memory, needs 9216"},
 	} {
 		c := base
 		if tt.with != nil {

@@ -3,7 +3,7 @@ package reach
 import (
 	"slices"
 
-	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/internal/domain"
 )
@@ -13,7 +13,7 @@ var usualWebPorts = [...]int{80, 8080, 8000, 3000, 5000}
 
 // WebPort returns the port of the domains that name none: that of the site, else the only exposed TCP
 // port, else a usual one among several. It returns 0 if there is no such port.
-func WebPort(spec *crdt.Spec) int {
+func WebPort(spec *appspec.Spec) int {
 	if site, ok := SitePort(spec); ok {
 		return site.Number
 	}
@@ -35,7 +35,7 @@ func WebPort(spec *crdt.Spec) int {
 }
 
 // DomainPort returns the port of the app that a rule leads to, or 0. No rule leads to a private instance.
-func DomainPort(spec *crdt.Spec, r domain.Rule) int {
+func DomainPort(spec *appspec.Spec, r domain.Rule) int {
 	if spec.Private {
 		return 0
 	}
@@ -46,7 +46,7 @@ func DomainPort(spec *crdt.Spec, r domain.Rule) int {
 }
 
 // CheckConfidentialDomain returns an error if the instance is confidential, and cannot have the rule.
-func CheckConfidentialDomain(spec *crdt.Spec, r domain.Rule) error {
+func CheckConfidentialDomain(spec *appspec.Spec, r domain.Rule) error {
 	if !spec.IsConfidential() {
 		return nil
 	}
@@ -58,7 +58,7 @@ func CheckConfidentialDomain(spec *crdt.Spec, r domain.Rule) error {
 func ProofText(owner stmt.Key) string { return domain.ProofKey + owner.String() }
 
 // DomainPorts returns the TCP ports that an instance's domains lead to. A port may repeat.
-func DomainPorts(spec *crdt.Spec) (ports []int) {
+func DomainPorts(spec *appspec.Spec) (ports []int) {
 	for _, r := range domain.Rules(spec.Domains) {
 		if n := DomainPort(spec, r); n != 0 {
 			ports = append(ports, n)
@@ -68,7 +68,7 @@ func DomainPorts(spec *crdt.Spec) (ports []int) {
 }
 
 // appendDomainPorts adds the ports that only an instance's domains lead to.
-func appendDomainPorts(ports []Port, spec *crdt.Spec) []Port {
+func appendDomainPorts(ports []Port, spec *appspec.Spec) []Port {
 	for _, n := range DomainPorts(spec) {
 		if p := (Port{Number: n, Proto: "tcp", Public: true}); !slices.Contains(ports, p) {
 			ports = append(ports, p)

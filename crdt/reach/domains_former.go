@@ -7,6 +7,7 @@ import (
 	"strings"
 
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/internal/domain"
 )
 
@@ -28,8 +29,8 @@ func parseFormer(entry string) (r domain.Rule, from, release string, ok bool) {
 }
 
 // lastingID is the ReleaseID without the orders and the policy, which a delegate can change while the release serves.
-func lastingID(s crdt.Spec) uint64 {
-	return (&crdt.Spec{Pack: s.Pack, Disk: s.Disk, Env: s.Env}).ReleaseID()
+func lastingID(s appspec.Spec) uint64 {
+	return (&appspec.Spec{Pack: s.Pack, Disk: s.Disk, Env: s.Env}).ReleaseID()
 }
 
 func isFormer(entry string) bool { return strings.Contains(entry, formerOption) }
@@ -52,7 +53,7 @@ func ForgetFormerDomain(entries []string, address string) []string {
 
 // PreviousDomains returns the Domains that a spec has while its fallback serves: the former ones, and the
 // current ones for all other addresses. The caller must not modify them.
-func PreviousDomains(spec *crdt.Spec) []string {
+func PreviousDomains(spec *appspec.Spec) []string {
 	out := CurrentDomains(spec.Domains)
 	if len(out) == len(spec.Domains) || !spec.HasFallback() {
 		return out
@@ -71,7 +72,7 @@ func PreviousDomains(spec *crdt.Spec) []string {
 }
 
 // Previous is Spec.Previous with the PreviousDomains.
-func Previous(spec *crdt.Spec) (previous crdt.Spec, ok bool) {
+func Previous(spec *appspec.Spec) (previous appspec.Spec, ok bool) {
 	if previous, ok = spec.Previous(); ok {
 		previous.Domains = PreviousDomains(spec)
 	}
@@ -79,7 +80,7 @@ func Previous(spec *crdt.Spec) (previous crdt.Spec, ok bool) {
 }
 
 // KeepFormerDomains returns the Domains for next, a change of before that has its new rules and its fallback.
-func KeepFormerDomains(before, next *crdt.Spec) []string {
+func KeepFormerDomains(before, next *appspec.Spec) []string {
 	if next.Fallback.From == before.Fallback.From {
 		return next.Domains
 	}
@@ -105,25 +106,26 @@ func KeepFormerDomains(before, next *crdt.Spec) []string {
 
 // ServedDomains returns the PreviousDomains until a replica is ready with the spec's release, and then the
 // current ones.
-func ServedDomains(s Claims, spec crdt.Spec) []string {
+func ServedDomains(s Claims, spec appspec.Spec) []string {
 	current := CurrentDomains(spec.Domains)
 	if len(current) == len(spec.Domains) {
 		return current
 	}
 	claims := countingClaims(s, spec)
-	if !slices.ContainsFunc(claims, spec.IsOnTrial) || slices.ContainsFunc(claims, func(c *crdt.Claim) bool { return c.Ready && !spec.IsOnTrial(c) }) {
+	isOnTrial := func(c *crdt.Claim) bool { return c.IsOnTrial(&spec) }
+	if !slices.ContainsFunc(claims, isOnTrial) || slices.ContainsFunc(claims, func(c *crdt.Claim) bool { return c.Ready && !isOnTrial(c) }) {
 		return current
 	}
 	return PreviousDomains(&spec)
 }
 
 // AsServed returns spec with the ports and domains that ingress nodes serve now.
-func AsServed(s Claims, spec crdt.Spec) crdt.Spec {
+func AsServed(s Claims, spec appspec.Spec) appspec.Spec {
 	served := WithServedPorts(s, spec)
 	served.Domains = ServedDomains(s, spec)
 	if len(served.Domains) > 0 && len(CurrentDomains(spec.Domains)) == 0 && len(IngressPorts(&spec)) == 0 {
 		// The previous public ports stay closed, but the former domains need their web port.
-		served.Expose = []string{Port{Number: WebPort(&crdt.Spec{Expose: spec.Fallback.Expose}), Proto: "tcp"}.String()}
+		served.Expose = []string{Port{Number: WebPort(&appspec.Spec{Expose: spec.Fallback.Expose}), Proto: "tcp"}.String()}
 	}
 	return served
 }

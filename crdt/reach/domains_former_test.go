@@ -5,15 +5,15 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/internal/domain"
 )
 
 func FuzzFormerDomains(f *testing.F) {
 	f.Add("a.test file\na.test hsts file former=2.7\nb.test former=3.\n former=2")
 	f.Fuzz(func(t *testing.T, text string) {
-		s := crdt.Spec{Domains: strings.Split(text, "\n")}
-		s.Fallback = crdt.Fallback{From: 2, For: s.ReleaseID()}
+		s := appspec.Spec{Domains: strings.Split(text, "\n")}
+		s.Fallback = appspec.Fallback{From: 2, For: s.ReleaseID()}
 		for _, entry := range PreviousDomains(&s) {
 			if isFormer(entry) || !slices.Contains(s.Domains, entry) && !strings.Contains(text, entry+formerOption) {
 				t.Errorf("the owner has not signed %q", entry)

@@ -4,7 +4,7 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/internal/lists"
 )
 
@@ -34,7 +34,7 @@ func FileNetwork(name string) string { return filePrefix + name }
 func IsFileNetwork(entry string) bool { return strings.HasPrefix(entry, filePrefix) }
 
 // NetworksOf returns the names of an instance's networks.
-func NetworksOf(spec *crdt.Spec) []string {
+func NetworksOf(spec *appspec.Spec) []string {
 	if len(spec.Networks) == 0 {
 		return []string{DefaultNetwork}
 	}

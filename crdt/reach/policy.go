@@ -24,22 +24,23 @@ import (
 	"slices"
 
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/internal/lists"
 )
 
 // State is the input of the policy. *crdt.View implements it.
 type State interface {
-	InstancesOf(owner stmt.Key) []crdt.Spec
+	InstancesOf(owner stmt.Key) []appspec.Spec
 	Claims(instance string) []crdt.Claim
 	Devices(owner stmt.Key) []crdt.Device
-	MayRun(spec *crdt.Spec, node stmt.Key) bool
+	MayRun(spec *appspec.Spec, node stmt.Key) bool
 }
 
 // Claims is the part of a State that locates replicas.
 type Claims interface {
 	Claims(instance string) []crdt.Claim
-	MayRun(spec *crdt.Spec, node stmt.Key) bool
+	MayRun(spec *appspec.Spec, node stmt.Key) bool
 }
 
 // MaxPeers is the most peers of one party. Devices come first, then replicas by instance, slot and
@@ -201,7 +202,7 @@ func ownerParties(s State, owner stmt.Key) []Party {
 // Replicas returns the replicas of an instance whose claims count, sorted by slot and then by
 // descending generation. Of two claims on a slot with one key, only the later counts: the VM has moved
 // with its memory. Replicas of different slots may have the same key.
-func Replicas(s Claims, spec crdt.Spec) []Party {
+func Replicas(s Claims, spec appspec.Spec) []Party {
 	claims := countingClaims(s, spec)
 	out := make([]Party, 0, len(claims))
 	for _, c := range claims {
@@ -217,7 +218,7 @@ func Replicas(s Claims, spec crdt.Spec) []Party {
 }
 
 // countingClaims returns the claims on an instance that count, in the order of Replicas.
-func countingClaims(s Claims, spec crdt.Spec) []*crdt.Claim {
+func countingClaims(s Claims, spec appspec.Spec) []*crdt.Claim {
 	all := s.Claims(spec.ID)
 	claims := make([]*crdt.Claim, 0, len(all))
 	for i := range all {

@@ -11,29 +11,30 @@ import (
 	"pgregory.net/rapid"
 
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/stmt"
 )
 
 // world is a fake State.
 type world struct {
-	specs   []crdt.Spec
+	specs   []appspec.Spec
 	claims  []crdt.Claim
 	devices map[stmt.Key][]crdt.Device
 	barred  map[stmt.Key]bool // nodes
 }
 
-func (w *world) InstancesOf(owner stmt.Key) []crdt.Spec {
-	return slices.DeleteFunc(slices.Clone(w.specs), func(s crdt.Spec) bool { return s.Owner != owner })
+func (w *world) InstancesOf(owner stmt.Key) []appspec.Spec {
+	return slices.DeleteFunc(slices.Clone(w.specs), func(s appspec.Spec) bool { return s.Owner != owner })
 }
 
 func (w *world) Claims(id string) []crdt.Claim {
 	return slices.DeleteFunc(slices.Clone(w.claims), func(c crdt.Claim) bool { return c.Instance != id })
 }
-func (w *world) Devices(owner stmt.Key) []crdt.Device    { return w.devices[owner] }
-func (w *world) MayRun(_ *crdt.Spec, node stmt.Key) bool { return !w.barred[node] }
-func id(kind byte, n int) stmt.Key                       { return stmt.Key{kind, byte(n)} }
-func mesh(kind byte, n int) stmt.Key                     { return stmt.Key{kind, byte(n), 1} }
-func text(k stmt.Key) string                             { return base64.StdEncoding.EncodeToString(k[:]) }
+func (w *world) Devices(owner stmt.Key) []crdt.Device       { return w.devices[owner] }
+func (w *world) MayRun(_ *appspec.Spec, node stmt.Key) bool { return !w.barred[node] }
+func id(kind byte, n int) stmt.Key                          { return stmt.Key{kind, byte(n)} }
+func mesh(kind byte, n int) stmt.Key                        { return stmt.Key{kind, byte(n), 1} }
+func text(k stmt.Key) string                                { return base64.StdEncoding.EncodeToString(k[:]) }
 func device(owner, n int) crdt.Device {
 	return crdt.Device{Key: id('d', n), Name: fmt.Sprint("laptop", n), MeshKey: mesh('d', n)}
 }
@@ -49,7 +50,7 @@ func claim(instance string, owner stmt.Key, slot, n, generation int) crdt.Claim 
 func two() *world {
 	a, b := id('o', 1), id('o', 2)
 	return &world{
-		specs:   []crdt.Spec{{ID: "app", Owner: a, Name: "app", Replicas: 2}, {ID: "db", Owner: a, Name: "db", Replicas: 1}, {ID: "web", Owner: b, Name: "web", Replicas: 1}},
+		specs:   []appspec.Spec{{ID: "app", Owner: a, Name: "app", Replicas: 2}, {ID: "db", Owner: a, Name: "db", Replicas: 1}, {ID: "web", Owner: b, Name: "web", Replicas: 1}},
 		claims:  []crdt.Claim{claim("app", a, 0, 1, 1), claim("app", a, 1, 2, 1), claim("db", a, 0, 1, 1), claim("web", b, 0, 1, 1)},
 		devices: map[stmt.Key][]crdt.Device{a: {device(1, 1)}, b: {device(2, 2)}},
 		barred:  map[stmt.Key]bool{},
@@ -121,7 +122,7 @@ func TestPeersAreMutual(t *testing.T) {
 			}
 			for i := range rapid.IntRange(0, 2).Draw(t, "instances") {
 				name := string(rune('a'+3*o+i)) + "pp"
-				w.specs = append(w.specs, crdt.Spec{ID: name, Name: name, Owner: owner, Replicas: rapid.IntRange(0, 2).Draw(t, "replicas")})
+				w.specs = append(w.specs, appspec.Spec{ID: name, Name: name, Owner: owner, Replicas: rapid.IntRange(0, 2).Draw(t, "replicas")})
 				for range rapid.IntRange(0, 4).Draw(t, "claims") {
 					c := claim(name, id('o', rapid.SampledFrom([]int{o, o, o, 2}).Draw(t, "owner")), rapid.IntRange(0, 2).Draw(t, "slot"),
 						rapid.IntRange(0, 4).Draw(t, "node"), rapid.IntRange(0, 2).Draw(t, "generation"))
@@ -189,7 +190,7 @@ func TestPeersAreBounded(t *testing.T) {
 	a := id('o', 1)
 	for i := range 300 {
 		name := fmt.Sprintf("x%03d", i)
-		w.specs = append(w.specs, crdt.Spec{ID: name, Name: name, Owner: a, Replicas: 4})
+		w.specs = append(w.specs, appspec.Spec{ID: name, Name: name, Owner: a, Replicas: 4})
 		for slot := range 4 {
 			c := claim(name, a, slot, slot, 1)
 			c.MeshKey = text(stmt.Key{'h', byte(i), byte(i >> 8), byte(slot)})

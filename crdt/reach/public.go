@@ -5,7 +5,7 @@ import (
 	"strconv"
 	"strings"
 
-	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/internal/lists"
 )
@@ -45,7 +45,7 @@ func (p Port) String() string {
 func StickyEntry(p Port) string { return strconv.Itoa(p.Number) + "/" + p.Proto + " sticky" }
 
 // IsSticky reports whether spec has the StickyEntry of p.
-func IsSticky(spec *crdt.Spec, p Port) bool { return slices.Contains(spec.Expose, StickyEntry(p)) }
+func IsSticky(spec *appspec.Spec, p Port) bool { return slices.Contains(spec.Expose, StickyEntry(p)) }
 
 // ServedAsEntry returns the entry of Spec.Expose that gives p another number at ingress nodes. Older
 // nodes ignore it.
@@ -54,7 +54,7 @@ func ServedAsEntry(p Port, number int) string { return servedAsPrefix(p) + strco
 func servedAsPrefix(p Port) string { return strconv.Itoa(p.Number) + "/" + p.Proto + " as " }
 
 // ServedAs returns a public port with the number that it has at ingress nodes.
-func ServedAs(spec *crdt.Spec, p Port) Port {
+func ServedAs(spec *appspec.Spec, p Port) Port {
 	prefix := servedAsPrefix(p)
 	for _, word := range spec.Expose {
 		if number, ok := strings.CutPrefix(word, prefix); ok {
@@ -67,7 +67,7 @@ func ServedAs(spec *crdt.Spec, p Port) Port {
 }
 
 // PublicPorts returns an instance's public ports in the spec's order, without duplicates. A private instance has none.
-func PublicPorts(spec *crdt.Spec) (out []Port) {
+func PublicPorts(spec *appspec.Spec) (out []Port) {
 	if spec.Private {
 		return nil
 	}
@@ -80,7 +80,7 @@ func PublicPorts(spec *crdt.Spec) (out []Port) {
 }
 
 // ShownPorts returns Spec.Expose as it takes effect.
-func ShownPorts(spec *crdt.Spec) []string {
+func ShownPorts(spec *appspec.Spec) []string {
 	if !spec.Private {
 		return spec.Expose
 	}
@@ -94,7 +94,7 @@ func ShownPorts(spec *crdt.Spec) []string {
 }
 
 // IsPublic reports whether a port of an instance is public.
-func IsPublic(spec *crdt.Spec, proto string, number int) bool {
+func IsPublic(spec *appspec.Spec, proto string, number int) bool {
 	return slices.ContainsFunc(PublicPorts(spec), func(p Port) bool { return p.Proto == proto && p.Number == number })
 }
 
@@ -102,19 +102,19 @@ func IsPublic(spec *crdt.Spec, proto string, number int) bool {
 const SiteTLSPort = 65443
 
 // SitePort returns the port of an instance's site, which is its first public TCP port.
-func SitePort(spec *crdt.Spec) (Port, bool) {
+func SitePort(spec *appspec.Spec) (Port, bool) {
 	return lists.Find(PublicPorts(spec), func(p Port) bool { return p.Proto == "tcp" })
 }
 
 // RawPorts returns the public ports whose bytes reach the app unchanged. The site of a confidential instance is
 // not among them, because its hosts could then read plain HTTP.
-func RawPorts(spec *crdt.Spec) []Port {
+func RawPorts(spec *appspec.Spec) []Port {
 	site, _ := SitePort(spec)
 	return slices.DeleteFunc(PublicPorts(spec), func(p Port) bool { return p == site && spec.IsConfidential() })
 }
 
 // IngressPorts returns the ports of a guest that an ingress may connect to.
-func IngressPorts(spec *crdt.Spec) []Port {
+func IngressPorts(spec *appspec.Spec) []Port {
 	if !spec.IsConfidential() {
 		return appendDomainPorts(RawPorts(spec), spec)
 	}
@@ -132,13 +132,13 @@ type Place struct {
 
 // Serving returns the places of the ready replicas whose claims count. For each slot, the latest is
 // first.
-func Serving(s Claims, spec crdt.Spec) []Place { return placesOf(s, spec, true) }
+func Serving(s Claims, spec appspec.Spec) []Place { return placesOf(s, spec, true) }
 
 // NotServing is like Serving for replicas that are not ready: they are starting, or too busy to pass a
 // health check.
-func NotServing(s Claims, spec crdt.Spec) []Place { return placesOf(s, spec, false) }
+func NotServing(s Claims, spec appspec.Spec) []Place { return placesOf(s, spec, false) }
 
-func placesOf(s Claims, spec crdt.Spec, ready bool) (out []Place) {
+func placesOf(s Claims, spec appspec.Spec, ready bool) (out []Place) {
 	for _, c := range countingClaims(s, spec) {
 		if c.Ready == ready {
 			out = append(out, Place{c.Slot, c.Node})

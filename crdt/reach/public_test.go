@@ -4,7 +4,7 @@ import (
 	"fmt"
 	"testing"
 
-	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 )
 
 func TestParsePort(t *testing.T) {
@@ -23,7 +23,7 @@ func TestParsePort(t *testing.T) {
 }
 
 func TestPublicPorts(t *testing.T) {
-	spec := crdt.Spec{Expose: []string{"22/tcp", "8080/tcp public", "nonsense", "8080/tcp public", "53/udp public", "53/tcp"}}
+	spec := appspec.Spec{Expose: []string{"22/tcp", "8080/tcp public", "nonsense", "8080/tcp public", "53/udp public", "53/tcp"}}
 	if got := fmt.Sprint(PublicPorts(&spec)); got != "[8080/tcp public 53/udp public]" {
 		t.Error(got)
 	}

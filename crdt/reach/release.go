@@ -4,12 +4,13 @@ import (
 	"slices"
 
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/stmt"
 )
 
 // WithServedPorts returns spec with the ports that its ready replicas have. These are the previous
 // release's until the new one is ready, unless the new one has no public port.
-func WithServedPorts(s Claims, spec crdt.Spec) crdt.Spec {
+func WithServedPorts(s Claims, spec appspec.Spec) appspec.Spec {
 	if slices.Equal(spec.Expose, spec.Fallback.Expose) || !spec.HasFallback() || len(IngressPorts(&spec)) == 0 {
 		return spec
 	}
@@ -27,14 +28,14 @@ func WithServedPorts(s Claims, spec crdt.Spec) crdt.Spec {
 
 // IsChanging reports whether a replica of a running instance is starting, or is about to restart
 // for a change. A client may then wait for it.
-func IsChanging(s Claims, spec crdt.Spec) bool {
-	return spec.Phase != crdt.PhaseStopped && slices.ContainsFunc(countingClaims(s, spec), func(c *crdt.Claim) bool {
-		return c.Phase == crdt.ClaimLaunching || c.SpecGeneration < spec.Generation || spec.IsOnTrial(c)
+func IsChanging(s Claims, spec appspec.Spec) bool {
+	return spec.Phase != appspec.PhaseStopped && slices.ContainsFunc(countingClaims(s, spec), func(c *crdt.Claim) bool {
+		return c.Phase == crdt.ClaimLaunching || c.SpecGeneration < spec.Generation || c.IsOnTrial(&spec)
 	})
 }
 
 // StartedAt returns when the VM at a place started, in Unix seconds; 0: unknown.
-func StartedAt(s Claims, spec crdt.Spec, at Place) int64 {
+func StartedAt(s Claims, spec appspec.Spec, at Place) int64 {
 	for _, c := range s.Claims(spec.ID) {
 		if c.Slot == at.Slot && c.Node == at.Node && c.Owner == spec.Owner {
 			return c.StartedAt

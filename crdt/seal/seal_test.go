@@ -11,6 +11,7 @@ import (
 	"testing"
 
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/authors"
 	"github.com/formthefog/formation/crdt/stmt"
 )
@@ -82,11 +83,11 @@ func TestTheLargestFits(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	id, _, err := a.Create(crdt.Spec{Name: "hello"})
+	id, _, err := a.Create(appspec.Spec{Name: "hello"})
 	if err != nil {
 		t.Fatal(err)
 	}
-	raws, err := a.SetSecret(id, crdt.Secret{Name: strings.Repeat("n", crdt.MaxSecretName), Box: box, Sum: f.Sum(), To: to, Env: true})
+	raws, err := a.SetSecret(id, crdt.Secret{Name: strings.Repeat("n", appspec.MaxSecretName), Box: box, Sum: f.Sum(), To: to, Env: true})
 	if err != nil {
 		t.Fatalf("SetSecret refused the largest box (%d bytes): %v", len(box), err)
 	}

@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/internal/lists"
 )
@@ -124,7 +125,7 @@ func decodeAgeing(b []byte) ([]crdt.AgedNode, error) {
 			return nil, fmt.Errorf("%s: node %s", ageingName, n.Node)
 		}
 		for _, c := range n.Claims {
-			if c.Slot < 0 || c.Slot >= crdt.MaxReplicas {
+			if c.Slot < 0 || c.Slot >= appspec.MaxReplicas {
 				return nil, fmt.Errorf("%s: slot %d", ageingName, c.Slot)
 			}
 		}

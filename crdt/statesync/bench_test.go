@@ -6,7 +6,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/stmt"
 )
 
@@ -19,7 +19,7 @@ func BenchmarkUpdate(b *testing.B) {
 		w.admit(owner, stmt.RoleOwner)
 		a := w.author(owner, nil)
 		for i := range 100 {
-			_, raws, err := a.Create(crdt.Spec{
+			_, raws, err := a.Create(appspec.Spec{
 				Name: fmt.Sprintf("app-%d", i), Pack: testPack, Replicas: 3, VCPU: 1, MemoryBytes: 1 << 29, DiskBytes: 5 << 30,
 				Env: map[string]string{"PORT": "8080", "MODE": "production"}, Expose: []string{"8080/tcp"},
 			})
@@ -38,7 +38,7 @@ func BenchmarkUpdate(b *testing.B) {
 	b.ResetTimer()
 	for i := range b.N {
 		a.Now = func() time.Time { return testNow.Add(time.Duration(i+1) * time.Hour) } // each instance is idle
-		made, err := a.Set(ids[i%len(ids)].ID, func(s *crdt.Spec) { s.Restart++ })
+		made, err := a.Set(ids[i%len(ids)].ID, func(s *appspec.Spec) { s.Restart++ })
 		if err == nil {
 			_, err = r.Submit(context.Background(), made...)
 		}

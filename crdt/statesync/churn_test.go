@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/internal/testing/testtier"
 )
@@ -42,7 +43,7 @@ func TestStateStaysBoundedOverAHundredThousandSandboxes(t *testing.T) {
 		if n%250 == 0 {
 			a = w.author("olga", r.OwnerStatements(pub("olga")))
 		}
-		spec := crdt.Spec{Name: fmt.Sprint("box-", n), Pack: testPack, Replicas: 1, Labels: map[string]string{crdt.TasksLabel: "1"}}
+		spec := appspec.Spec{Name: fmt.Sprint("box-", n), Pack: testPack, Replicas: 1, Labels: map[string]string{crdt.TasksLabel: "1"}}
 		id, raws, err := a.Create(spec)
 		submit(raws, err)
 		spec.ID = id

@@ -124,7 +124,7 @@ func (k storedEquivocation) verifyProof(network stmt.NetworkID) (crdt.Equivocati
 		return crdt.Equivocation{}, err
 	}
 	if a.Kind != b.Kind || a.ID == b.ID || a.Epoch != b.Epoch || a.Seq != b.Seq {
-		return crdt.Equivocation{}, fmt.Errorf("%w: the two statements do not conflict", crdt.ErrInvalid)
+		return crdt.Equivocation{}, fmt.Errorf("%w: the two statements do not conflict", stmt.ErrInvalid)
 	}
 	return crdt.Equivocation{
 		Author: b.Author, Kind: b.Kind, Epoch: b.Epoch, Seq: b.Seq,

@@ -11,6 +11,7 @@ import (
 	"github.com/libp2p/go-libp2p/core/peer"
 
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/stmt"
 )
 
@@ -19,7 +20,7 @@ import (
 func TestEquivocatingRegisters(t *testing.T) {
 	w, ctx := newWorld(t), context.Background()
 	setup := [][]byte{w.admit("n1", stmt.RoleNode), w.admit("n2", stmt.RoleNode)}
-	inst := crdt.DocID{1}.String()
+	inst := appspec.DocID{1}.String()
 	claim := func(reason string) []byte {
 		return w.claim("n1", 2, 8, crdt.Claim{Instance: inst, Owner: pub("olga"), Phase: crdt.ClaimRunning, Reason: reason}, false)
 	}
@@ -87,7 +88,7 @@ func TestEquivocatingRegisters(t *testing.T) {
 func TestSpecEquivocationIsReported(t *testing.T) {
 	w := newWorld(t)
 	w.admit("olga", stmt.RoleOwner)
-	id, created, err := w.author("olga", nil).Create(crdt.Spec{Name: "hello"})
+	id, created, err := w.author("olga", nil).Create(appspec.Spec{Name: "hello"})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -98,7 +99,7 @@ func TestSpecEquivocationIsReported(t *testing.T) {
 			t.Fatal(err)
 		}
 		a.Now = func() time.Time { return testNow }
-		more, err := a.Set(id, func(s *crdt.Spec) { s.Replicas = n + 1 })
+		more, err := a.Set(id, func(s *appspec.Spec) { s.Replicas = n + 1 })
 		if err != nil {
 			t.Fatal(err)
 		}

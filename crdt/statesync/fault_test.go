@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/stmt"
 )
 
@@ -197,7 +198,7 @@ func workload(t *testing.T, fsys fileSystem, w *world, steps [][][]byte) (acked,
 		}
 		err := r.SetNode(ctx, crdt.Node{Version: fmt.Sprint(i)})
 		if err == nil {
-			err = r.SetClaims(ctx, []crdt.Claim{{Instance: crdt.DocID{1}.String(), Owner: pub("olga"), Reason: fmt.Sprint(i)}})
+			err = r.SetClaims(ctx, []crdt.Claim{{Instance: appspec.DocID{1}.String(), Owner: pub("olga"), Reason: fmt.Sprint(i)}})
 		}
 		own := published()
 		tried = append(tried, own...)
@@ -223,13 +224,13 @@ func TestFaultAtEveryWrite(t *testing.T) {
 	w := newWorld(t)
 	steps := [][][]byte{{w.admit("n1", stmt.RoleNode), w.admit("olga", stmt.RoleOwner)}}
 	a := w.author("olga", nil)
-	id, raws, err := a.Create(crdt.Spec{Name: "hello"})
+	id, raws, err := a.Create(appspec.Spec{Name: "hello"})
 	if err != nil {
 		t.Fatal(err)
 	}
 	steps = append(steps, raws)
 	for i := range 4 {
-		raws, err := a.Set(id, func(s *crdt.Spec) { s.Replicas = i + 1 })
+		raws, err := a.Set(id, func(s *appspec.Spec) { s.Replicas = i + 1 })
 		if err != nil {
 			t.Fatal(err)
 		}

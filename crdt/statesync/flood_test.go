@@ -13,6 +13,7 @@ import (
 	"time"
 
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/internal/testing/testtier"
 )
@@ -43,11 +44,11 @@ func (f *flooder) sign(st stmt.Statement, body any) stmt.ID {
 func (f *flooder) self() stmt.Key { return stmt.KeyOf(f.key) }
 
 // ids returns n instance IDs from the counter first on, sorted.
-func (f *flooder) ids(first, n int) (out []crdt.DocID) {
+func (f *flooder) ids(first, n int) (out []appspec.DocID) {
 	for i := range n {
-		out = append(out, crdt.InstanceID(f.self(), f.self(), uint64(first+i)))
+		out = append(out, appspec.InstanceID(f.self(), f.self(), uint64(first+i)))
 	}
-	slices.SortFunc(out, func(a, b crdt.DocID) int { return slices.Compare(a[:], b[:]) })
+	slices.SortFunc(out, func(a, b appspec.DocID) int { return slices.Compare(a[:], b[:]) })
 	return out
 }
 

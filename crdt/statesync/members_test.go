@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/stmt"
 )
 
@@ -99,7 +100,7 @@ func TestOwnerIsRemovedAndReadmitted(t *testing.T) {
 	}
 	submit(join("olga", stmt.RoleOwner))
 	a := w.author("olga", nil)
-	id, raws, err := a.Create(crdt.Spec{Name: "hello", Replicas: 2})
+	id, raws, err := a.Create(appspec.Spec{Name: "hello", Replicas: 2})
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/stmt"
 )
 
@@ -20,7 +21,7 @@ const (
 // storedOmission is an omission as a Replica keeps it, in memory and on disk.
 type storedOmission struct {
 	_   struct{} `cbor:",toarray"`
-	Doc crdt.DocID
+	Doc appspec.DocID
 	At  int64 // Unix seconds
 	Raw []byte
 	id  stmt.ID
@@ -59,7 +60,7 @@ func (o *omissions) trimTo(most int, counts func(storedOmission) bool) {
 }
 
 // dropExpired drops the omissions that are too old or whose instance is gone.
-func (o *omissions) dropExpired(now time.Time, live func(crdt.DocID) bool) {
+func (o *omissions) dropExpired(now time.Time, live func(appspec.DocID) bool) {
 	before := len(o.list)
 	o.list = slices.DeleteFunc(o.list, func(h storedOmission) bool {
 		return !live(h.Doc) || now.Sub(time.Unix(h.At, 0)) > omissionLifetime
@@ -126,7 +127,7 @@ func decodeOmitted(b []byte, network stmt.NetworkID) (list []storedOmission, err
 // Omitted returns the omitted changes of an instance that this node has seen in the last seven
 // days, oldest first. Other nodes may know others.
 func (r *Replica) Omitted(instance string) []crdt.Omission {
-	id, err := crdt.ParseDocID(instance)
+	id, err := appspec.ParseDocID(instance)
 	if err != nil {
 		return nil
 	}

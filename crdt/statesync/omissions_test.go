@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/stmt"
 )
 
@@ -18,7 +19,7 @@ func TestOmitted(t *testing.T) {
 		w.admit("n1", stmt.RoleNode)
 		w.admit("olga", stmt.RoleOwner)
 		a := w.author("olga", nil)
-		id, created, err := a.Create(crdt.Spec{Name: "hello"})
+		id, created, err := a.Create(appspec.Spec{Name: "hello"})
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -29,11 +30,11 @@ func TestOmitted(t *testing.T) {
 			}
 			return raws
 		}
-		seen := must(a.Set(id, func(s *crdt.Spec) { s.Replicas = 2 }))
+		seen := must(a.Set(id, func(s *appspec.Spec) { s.Replicas = 2 }))
 		known := append(append([][]byte{}, created...), seen...)
-		lost := must(w.author("olga", known).Set(id, func(s *crdt.Spec) { s.Region = "eu" }))
+		lost := must(w.author("olga", known).Set(id, func(s *appspec.Spec) { s.Region = "eu" }))
 		again := w.author("olga", known)
-		root := must(again.Set(id, func(s *crdt.Spec) { s.Replicas, s.Delegates = 3, []stmt.Key{pub("dee")} })) // this starts an epoch
+		root := must(again.Set(id, func(s *appspec.Spec) { s.Replicas, s.Delegates = 3, []stmt.Key{pub("dee")} })) // this starts an epoch
 
 		now, disk := testNow, newMemFS(9)
 		open := func() *Replica {
@@ -98,13 +99,13 @@ func TestOmitted(t *testing.T) {
 func TestOmittedRoot(t *testing.T) {
 	w := newWorld(t)
 	w.admit("olga", stmt.RoleOwner)
-	id, created, err := w.author("olga", nil).Create(crdt.Spec{Name: "hello"})
+	id, created, err := w.author("olga", nil).Create(appspec.Spec{Name: "hello"})
 	if err != nil {
 		t.Fatal(err)
 	}
 	var roots [][]byte
 	for _, region := range []string{"eu", "us"} {
-		raws, err := w.author("olga", created).Set(id, func(s *crdt.Spec) { s.Region, s.Delegates = region, []stmt.Key{pub("dee")} })
+		raws, err := w.author("olga", created).Set(id, func(s *appspec.Spec) { s.Region, s.Delegates = region, []stmt.Key{pub("dee")} })
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -127,10 +128,10 @@ func TestOmittedRoot(t *testing.T) {
 func TestOmissionsAreBounded(t *testing.T) {
 	var o omissions
 	for i := range 3000 {
-		o.add(storedOmission{Doc: crdt.DocID{byte(i % 3)}, Raw: make([]byte, 4000), id: stmt.ID{byte(i), byte(i >> 8)}})
-		o.add(storedOmission{Doc: crdt.DocID{9, byte(i), byte(i >> 8)}, Raw: make([]byte, 4000), id: stmt.ID{byte(i), byte(i >> 8), 1}})
+		o.add(storedOmission{Doc: appspec.DocID{byte(i % 3)}, Raw: make([]byte, 4000), id: stmt.ID{byte(i), byte(i >> 8)}})
+		o.add(storedOmission{Doc: appspec.DocID{9, byte(i), byte(i >> 8)}, Raw: make([]byte, 4000), id: stmt.ID{byte(i), byte(i >> 8), 1}})
 	}
-	all, of := 0, map[crdt.DocID]int{}
+	all, of := 0, map[appspec.DocID]int{}
 	for _, k := range o.list {
 		all += len(k.Raw)
 		of[k.Doc] += len(k.Raw)
@@ -147,7 +148,7 @@ func TestOmissionsAreBounded(t *testing.T) {
 
 func FuzzOmitted(f *testing.F) {
 	w := newWorld(f)
-	_, raws, err := w.author("olga", nil).Create(crdt.Spec{Name: "hello"})
+	_, raws, err := w.author("olga", nil).Create(appspec.Spec{Name: "hello"})
 	if err != nil {
 		f.Fatal(err)
 	}
@@ -158,7 +159,7 @@ func FuzzOmitted(f *testing.F) {
 	}
 	applyAll(r.state.State, append(w.raws, raws...))
 	for _, spec := range r.View().Instances() {
-		id, _ := crdt.ParseDocID(spec.ID)
+		id, _ := appspec.ParseDocID(spec.ID)
 		r.omissions.add(storedOmission{Doc: id, At: testNow.Unix(), Raw: raws[1]})
 	}
 	r.mu.Lock()

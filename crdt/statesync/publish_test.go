@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/internal/noderecord"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/internal/testing/testtier"
@@ -49,12 +50,12 @@ func TestOneBadClaim(t *testing.T) {
 		t.Fatal(err)
 	}
 	huge, wide := strings.Repeat("x", 4000), strings.Repeat("y", maxClaimText)
-	inst := func(n byte) string { return crdt.DocID{n}.String() }
+	inst := func(n byte) string { return appspec.DocID{n}.String() }
 	err = r.SetClaims(ctx, []crdt.Claim{
 		{Instance: inst(1), Owner: pub("olga"), Phase: crdt.ClaimRunning, Pack: testPack, Reason: huge, SSHHostKey: huge, Endpoint: "bad\xff"},
 		{Instance: inst(2), Owner: pub("olga"), Reason: wide, SSHHostKey: wide, MeshKey: wide, Endpoint: wide},
 		{Instance: inst(3), Owner: pub("olga"), Address: wide, Address6: wide, SSHHostKey: wide, MeshKey: wide, Endpoint: wide},
-		{Instance: inst(4), Owner: pub("olga"), Slot: crdt.MaxReplicas},
+		{Instance: inst(4), Owner: pub("olga"), Slot: appspec.MaxReplicas},
 		{Instance: "nonsense", Owner: pub("olga")},
 		{Instance: inst(5), Owner: pub("olga"), Phase: crdt.ClaimFetching},
 	})
@@ -134,7 +135,7 @@ func tidied(t *testing.T, w *world, fsys fileSystem) (r *Replica, live []crdt.Cl
 	}
 	var claims []crdt.Claim
 	for i := range maxTombstones + 3 {
-		claims = append(claims, crdt.Claim{Instance: crdt.DocID{byte(i), byte(i >> 8)}.String(), Owner: pub("olga"), Phase: crdt.ClaimRunning})
+		claims = append(claims, crdt.Claim{Instance: appspec.DocID{byte(i), byte(i >> 8)}.String(), Owner: pub("olga"), Phase: crdt.ClaimRunning})
 	}
 	if err := errors.Join(r.SetNode(ctx, crdt.Node{Version: "1"}), r.SetClaims(ctx, claims), r.SetClaims(ctx, claims[:2])); err != nil {
 		t.Fatal(err)

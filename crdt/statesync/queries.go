@@ -6,6 +6,7 @@ import (
 	"sync/atomic"
 
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/internal/wakeup"
 )
@@ -49,7 +50,7 @@ func (r *Replica) OwnerStatements(owner stmt.Key) [][]byte {
 
 // ClaimStatements is [crdt.State.ClaimStatements]. It returns nil for a malformed ID.
 func (r *Replica) ClaimStatements(id string) [][]byte {
-	doc, err := crdt.ParseDocID(id)
+	doc, err := appspec.ParseDocID(id)
 	if err != nil {
 		return nil
 	}
@@ -60,7 +61,7 @@ func (r *Replica) ClaimStatements(id string) [][]byte {
 
 // ChainStatements is [crdt.State.ChainStatements]. keep must not call the Replica.
 func (r *Replica) ChainStatements(id string, keep func(crdt.Claim) bool) [][]byte {
-	doc, err := crdt.ParseDocID(id)
+	doc, err := appspec.ParseDocID(id)
 	if err != nil {
 		return nil
 	}
@@ -71,7 +72,7 @@ func (r *Replica) ChainStatements(id string, keep func(crdt.Claim) bool) [][]byt
 
 // GrantStatements is [crdt.State.GrantStatements].
 func (r *Replica) GrantStatements(id string, nodes []stmt.Key) [][]byte {
-	doc, err := crdt.ParseDocID(id)
+	doc, err := appspec.ParseDocID(id)
 	if err != nil {
 		return nil
 	}

@@ -55,7 +55,7 @@ func reasonOf(err error) Reason {
 		reason Reason
 	}{
 		// ErrInvalid comes first, because it may wrap an error of package stmt about the body.
-		{crdt.ErrInvalid, RefusedInvalid},
+		{stmt.ErrInvalid, RefusedInvalid},
 		{stmt.ErrTooLarge, RefusedSize}, {stmt.ErrEncoding, RefusedShape}, {stmt.ErrShape, RefusedShape},
 		{stmt.ErrNetwork, RefusedNetwork}, {stmt.ErrSignature, RefusedSignature},
 		{stmt.ErrAuthority, RefusedAuthority}, {stmt.ErrExpired, RefusedExpired},

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/internal/testing/golden"
 )
@@ -82,27 +83,27 @@ func makeVectors(t *testing.T) vectorFile {
 	add("revocation by an operator", "op", must(stmt.SignMember(keyOf("op"), w.net, stmt.MemberBody{Key: pub("n1"), Role: stmt.RoleNode, Revoked: true}, operators, 0, 0)))
 	add("any owner", "root", w.member(stmt.MemberBody{AnyOwner: true, Role: stmt.RoleOwner}))
 	a := w.author("olga", nil)
-	id, raws, err := a.Create(crdt.Spec{
+	id, raws, err := a.Create(appspec.Spec{
 		Name: "hello", Pack: testPack, Replicas: 2, VCPU: 1, MemoryBytes: 512 << 20, DiskBytes: 5 << 30,
 		Env: map[string]string{"A": "1"}, Expose: []string{"8080/tcp"}, Operators: []stmt.Key{pub("n1")},
-		Partition: crdt.PartitionFence, Voters: []stmt.Key{pub("n1")},
+		Partition: appspec.PartitionFence, Voters: []stmt.Key{pub("n1")},
 	})
 	if err != nil {
 		t.Fatal(err)
 	}
 	add("owner page", "olga", raws[0])
 	add("spec root", "olga", raws[1])
-	set, err := a.Set(id, func(s *crdt.Spec) { s.Replicas, s.Env = 3, nil })
+	set, err := a.Set(id, func(s *appspec.Spec) { s.Replicas, s.Env = 3, nil })
 	if err != nil {
 		t.Fatal(err)
 	}
 	add("spec change", "olga", set[0])
 	dw := newWorld(t)
-	did, droot, err := dw.author("olga", nil).Create(crdt.Spec{Name: "shared", Delegates: []stmt.Key{pub("dee")}})
+	did, droot, err := dw.author("olga", nil).Create(appspec.Spec{Name: "shared", Delegates: []stmt.Key{pub("dee")}})
 	if err != nil {
 		t.Fatal(err)
 	}
-	dset, err := dw.delegate("dee", "olga", droot).Set(did, func(s *crdt.Spec) { s.Replicas = 2 })
+	dset, err := dw.delegate("dee", "olga", droot).Set(did, func(s *appspec.Spec) { s.Replicas = 2 })
 	if err != nil {
 		t.Fatal(err)
 	}

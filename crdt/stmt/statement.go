@@ -33,6 +33,9 @@ var (
 	ErrSignature = errors.New("stmt: bad signature")
 )
 
+// ErrInvalid means that a statement is validly signed, but breaks the rules of its kind.
+var ErrInvalid = errors.New("crdt: invalid statement")
+
 // Kind is the type of a statement. The signature covers it.
 type Kind string
 

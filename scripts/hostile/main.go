@@ -29,7 +29,7 @@ import (
 	"github.com/libp2p/go-libp2p/core/peer"
 	"golang.org/x/sync/errgroup"
 
-	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/internal/wakeup"
 )
@@ -178,7 +178,7 @@ func (a attack) run(ctx context.Context, t stmt.Ticket, p attackInputs, targets 
 	all.Wait()
 	if a.freezes {
 		id := instanceID(stmt.KeyOf(l.owner), stmt.KeyOf(l.owner), 0)
-		r.Frozen = crdt.DocID(id).String()
+		r.Frozen = appspec.DocID(id).String()
 	}
 	return r, nil
 }

@@ -6,6 +6,7 @@ import (
 	"github.com/libp2p/go-libp2p/core/peer"
 
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/stmt"
 )
 
@@ -22,7 +23,7 @@ func replayDeleted(ctx context.Context, l *attacker, _ int, to peer.ID) int {
 
 // stolenSlots claims slots that the attacker may not run, with the earliest start time.
 func stolenSlots(ctx context.Context, l *attacker, _ int, to peer.ID) int {
-	id, err := crdt.ParseDocID(l.inputs.victim)
+	id, err := appspec.ParseDocID(l.inputs.victim)
 	if err != nil {
 		return 0
 	}

@@ -7,6 +7,7 @@ import (
 	"slices"
 
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/lease"
 	"github.com/formthefog/formation/crdt/place"
 	"github.com/formthefog/formation/crdt/place/plan"
@@ -95,9 +96,9 @@ func (s *Sim) Boot(w Workload) {
 	}
 }
 
-func (s *Sim) workloadSpec(w Workload, i int) crdt.Spec {
-	out := crdt.Spec{
-		Name: fmt.Sprint("app-", i), Pack: PackName(i + 1), Replicas: w.Replicas, Phase: crdt.PhaseRunning,
+func (s *Sim) workloadSpec(w Workload, i int) appspec.Spec {
+	out := appspec.Spec{
+		Name: fmt.Sprint("app-", i), Pack: PackName(i + 1), Replicas: w.Replicas, Phase: appspec.PhaseRunning,
 		VCPU: w.VCPU, MemoryBytes: w.Memory, Partition: w.Partition,
 	}
 	if out.Replicate = w.Replicate; out.HasCopies() {
@@ -173,14 +174,14 @@ func (s *Sim) placeWorkload() {
 	s.pool.releaseState(h)
 }
 
-func activeReplicas(spec crdt.Spec) int {
-	if spec.Partition == crdt.PartitionFence {
+func activeReplicas(spec appspec.Spec) int {
+	if spec.Partition == appspec.PartitionFence {
 		return 1
 	}
 	return spec.Replicas
 }
 
-func placeSpares(spec crdt.Spec, field *place.Field, there []*node) {
+func placeSpares(spec appspec.Spec, field *place.Field, there []*node) {
 	left := min(spec.Replicas, len(there)-spec.Replicas)
 	for at := range field.Order(spec, anyNode) {
 		if left <= 0 {
@@ -196,11 +197,11 @@ func placeSpares(spec crdt.Spec, field *place.Field, there []*node) {
 func anyNode(int) bool { return true }
 
 // addRunningReplica starts n with a running replica, and returns its claim.
-func (n *node) addRunningReplica(spec crdt.Spec, slot int) crdt.Claim {
+func (n *node) addRunningReplica(spec appspec.Spec, slot int) crdt.Claim {
 	v := &vm{owner: spec.Owner, run: true, pauseDelay: n.drawPauseDelay(), VM: plan.VM{
 		ID: plan.VMID(spec.ID, slot), Slot: plan.Slot{Instance: spec.ID, Slot: slot}, Pack: spec.Pack, Run: true,
 		Incarnation: plan.Incarnation(&spec, spec.Pack), Restart: plan.RestartToken(&spec),
-		Fenced: spec.Partition == crdt.PartitionFence, Copied: spec.HasCopies(),
+		Fenced: spec.Partition == appspec.PartitionFence, Copied: spec.HasCopies(),
 	}}
 	if v.Copied {
 		v.upAt = never // until its node has begun the first record

@@ -5,6 +5,7 @@ import (
 	"slices"
 
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	rules "github.com/formthefog/formation/crdt/copyrules"
 	"github.com/formthefog/formation/crdt/place/plan"
 )
@@ -87,7 +88,7 @@ func (s *Sim) checkNewHolder(p *copyPart, former rules.Record) {
 
 // describeMissingCopies is empty if the replica on node i has the standbys and voters that it should have,
 // and all of them run.
-func (s *Sim) describeMissingCopies(spec crdt.Spec, slot plan.Slot, i int) string {
+func (s *Sim) describeMissingCopies(spec appspec.Spec, slot plan.Slot, i int) string {
 	p := s.nodes[i].parts[slot]
 	if p == nil || !p.holds() {
 		return fmt.Sprintf("%.8s/%d runs on n%d, which is not its holder", spec.ID, slot.Slot, i)

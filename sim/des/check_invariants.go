@@ -4,7 +4,7 @@ import (
 	"fmt"
 	"time"
 
-	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/place/plan"
 )
 
@@ -72,7 +72,7 @@ func (s *Sim) indexContracts() {
 	for _, o := range s.owners {
 		for _, spec := range o.author.Instances() {
 			s.hasContracts = s.hasContracts || len(spec.Voters) > 0
-			if spec.Partition == crdt.PartitionFence {
+			if spec.Partition == appspec.PartitionFence {
 				s.fenced = append(s.fenced, spec.ID)
 			}
 		}

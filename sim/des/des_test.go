@@ -10,7 +10,7 @@ import (
 
 	"pgregory.net/rapid"
 
-	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/internal/testing/testtier"
 	"github.com/formthefog/formation/sim/regions"
@@ -316,10 +316,10 @@ func chaos(s *Sim, rng *rand.Rand) {
 	case 6:
 		s.Suspend(i, time.Duration(rng.IntN(20000))*time.Millisecond)
 	case 7:
-		s.Ship(0, i, crdt.Spec{Name: fmt.Sprint("new-", len(mine)), Pack: PackName(900 + rng.IntN(9)), Replicas: 1 + rng.IntN(3)})
+		s.Ship(0, i, appspec.Spec{Name: fmt.Sprint("new-", len(mine)), Pack: PackName(900 + rng.IntN(9)), Replicas: 1 + rng.IntN(3)})
 	case 8:
 		if len(mine) > 0 {
-			s.Set(0, i, mine[rng.IntN(len(mine))].ID, func(spec *crdt.Spec) { spec.Replicas = 1 + rng.IntN(3) })
+			s.Set(0, i, mine[rng.IntN(len(mine))].ID, func(spec *appspec.Spec) { spec.Replicas = 1 + rng.IntN(3) })
 		}
 	case 9:
 		if len(mine) > 2 {

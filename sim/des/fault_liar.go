@@ -6,6 +6,7 @@ import (
 	"slices"
 
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/authors"
 	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/crdt/stmt"
@@ -182,7 +183,7 @@ func (s *Sim) EquivocateOwner(ownerNo, i, j int, id string) {
 	}
 	twin.Now = o.author.Now
 	for k, a := range []*crdt.Author{o.author, twin} {
-		raws, err := a.Set(id, func(spec *crdt.Spec) { spec.Restart += uint64(k) + 1 })
+		raws, err := a.Set(id, func(spec *appspec.Spec) { spec.Restart += uint64(k) + 1 })
 		if err != nil {
 			s.engineError("equivocating owner: %v", err)
 			return

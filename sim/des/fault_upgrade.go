@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/sim/chance"
 )
@@ -33,7 +34,7 @@ type registerID struct {
 
 // claimTarget is the slot of a claim. It is zero for a node record.
 type claimTarget struct {
-	instance crdt.DocID
+	instance appspec.DocID
 	slot     uint64
 }
 
@@ -91,7 +92,7 @@ func (s *Sim) Extend(ownerNo, i int, id string) {
 	s.Seen["an owner said what this version does not know"]++
 	value := stmt.AppendUint(nil, uint64(s.Seen["an owner said what this version does not know"]))
 	s.versions.spec[id] = value
-	s.changeInstance(ownerNo, i, id, func(spec *crdt.Spec) {
+	s.changeInstance(ownerNo, i, id, func(spec *appspec.Spec) {
 		if spec.Unknown == nil {
 			spec.Unknown = map[string][]byte{}
 		}
@@ -100,8 +101,8 @@ func (s *Sim) Extend(ownerNo, i int, id string) {
 }
 
 // withOlderTool wraps a change so that a tool of the older version makes it.
-func (s *Sim) withOlderTool(change func(*crdt.Spec)) func(*crdt.Spec) {
-	return func(spec *crdt.Spec) {
+func (s *Sim) withOlderTool(change func(*appspec.Spec)) func(*appspec.Spec) {
+	return func(spec *appspec.Spec) {
 		before := spec.Unknown
 		change(spec)
 		if _, more := before[newerKey]; more {

@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/place"
 	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/crdt/stmt"
@@ -171,7 +172,7 @@ func (n *node) withProbeResults(w plan.World) plan.World {
 func claimedResources(w plan.World, claims []crdt.Claim) crdt.Resources {
 	var sum crdt.Resources
 	for _, c := range claims {
-		i, ok := slices.BinarySearchFunc(w.Instances, c.Instance, func(s crdt.Spec, id string) int { return cmp.Compare(s.ID, id) })
+		i, ok := slices.BinarySearchFunc(w.Instances, c.Instance, func(s appspec.Spec, id string) int { return cmp.Compare(s.ID, id) })
 		if !ok || c.Phase == crdt.ClaimFailed {
 			continue
 		}

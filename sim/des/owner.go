@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/authors"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/internal/lists"
@@ -41,7 +42,7 @@ func authorDraws(s *Sim, i int) *rand.ChaCha8 {
 
 // Ship makes an owner submit a new instance to a node, which acknowledges it once it is on disk. It
 // returns the instance's ID.
-func (s *Sim) Ship(ownerNo, i int, spec crdt.Spec) string {
+func (s *Sim) Ship(ownerNo, i int, spec appspec.Spec) string {
 	id, raws, err := s.ownerAt(ownerNo).author.Create(spec)
 	if err != nil {
 		s.engineError("ship: %v", err)
@@ -52,11 +53,11 @@ func (s *Sim) Ship(ownerNo, i int, spec crdt.Spec) string {
 }
 
 // Set makes an owner change an instance through a node.
-func (s *Sim) Set(ownerNo, i int, id string, change func(*crdt.Spec)) {
+func (s *Sim) Set(ownerNo, i int, id string, change func(*appspec.Spec)) {
 	s.changeInstance(ownerNo, i, id, s.withOlderTool(change))
 }
 
-func (s *Sim) changeInstance(ownerNo, i int, id string, change func(*crdt.Spec)) {
+func (s *Sim) changeInstance(ownerNo, i int, id string, change func(*appspec.Spec)) {
 	raws, err := s.ownerAt(ownerNo).author.Set(id, change)
 	if err != nil {
 		s.engineError("set: %v", err)
@@ -96,7 +97,7 @@ func (s *Sim) Changes(mean time.Duration) {
 		owner := rng.IntN(len(s.owners))
 		mine, up := s.Instances(owner), s.Honest()
 		if len(mine) > 0 && len(up) > 0 {
-			s.Set(owner, up[rng.IntN(len(up))], mine[rng.IntN(len(mine))].ID, func(spec *crdt.Spec) { spec.Restart++ })
+			s.Set(owner, up[rng.IntN(len(up))], mine[rng.IntN(len(mine))].ID, func(spec *appspec.Spec) { spec.Restart++ })
 			s.Seen["an owner changed something"]++
 		}
 		s.Do(wait(), next)
@@ -108,7 +109,7 @@ func (s *Sim) Changes(mean time.Duration) {
 func (s *Sim) Owners() int { return len(s.owners) }
 
 // Instances returns an owner's instances, according to its own statements.
-func (s *Sim) Instances(ownerNo int) []crdt.Spec { return s.ownerAt(ownerNo).author.Instances() }
+func (s *Sim) Instances(ownerNo int) []appspec.Spec { return s.ownerAt(ownerNo).author.Instances() }
 
 // submitAsOwner records an owner's new statements and submits them to a node, with a pack if one is
 // named.

@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/internal/testing/testtier"
@@ -25,7 +26,7 @@ func TestStrangersGetNothingOfAnInstanceThatNamesItsHosts(t *testing.T) {
 		s.Boot(Workload{})
 		owner := s.ownerAt(0).key
 		for i := 2; i < hosts; i++ {
-			raw, err := crdt.SignVouch(owner, s.network, crdt.Vouch{Node: s.Key(i), Seq: 1})
+			raw, err := crdt.SignVouch(owner, s.network, appspec.Vouch{Node: s.Key(i), Seq: 1})
 			if err != nil {
 				t.Fatal(err)
 			}
@@ -33,13 +34,13 @@ func TestStrangersGetNothingOfAnInstanceThatNamesItsHosts(t *testing.T) {
 		}
 		var slots []plan.Slot
 		for k := range 10 {
-			spec := crdt.Spec{Name: fmt.Sprint("app-", k), Pack: PackName(k + 1), Replicas: 2, Operators: []stmt.Key{s.Key(0), s.Key(1), stmt.KeyOf(owner)}}
+			spec := appspec.Spec{Name: fmt.Sprint("app-", k), Pack: PackName(k + 1), Replicas: 2, Operators: []stmt.Key{s.Key(0), s.Key(1), stmt.KeyOf(owner)}}
 			if k%2 == 0 {
-				spec.Replicas, spec.Replicate, spec.Labels = 1, crdt.ReplicateSync, map[string]string{plan.CopiesLabel: plan.CopiesKept}
+				spec.Replicas, spec.Replicate, spec.Labels = 1, appspec.ReplicateSync, map[string]string{plan.CopiesLabel: plan.CopiesKept}
 			}
 			slots = append(slots, plan.Slot{Instance: s.Ship(0, 0, spec)})
 		}
-		control := s.Ship(1, 0, crdt.Spec{Name: "anywhere", Pack: PackName(99), Replicas: 3})
+		control := s.Ship(1, 0, appspec.Spec{Name: "anywhere", Pack: PackName(99), Replicas: 3})
 		run := func(d time.Duration) {
 			for end := s.Now() + d; s.Now() < end; s.Run(5 * time.Second) {
 				checkOnlyHostsHave(t, s, hosts, control)

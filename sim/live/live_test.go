@@ -9,7 +9,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/internal/testing/testtier"
 	"github.com/formthefog/formation/sim/des"
 )
@@ -39,8 +39,8 @@ func swarm(t *testing.T, cfg Config, f func(t *testing.T, s *Swarm)) {
 	t.Logf("the swarm had shut down after %v", (wallClock(t) - began).Round(10*time.Millisecond))
 }
 
-func app(n int) crdt.Spec {
-	return crdt.Spec{Name: "app", Pack: des.PackName(n), Replicas: 1, Phase: crdt.PhaseRunning}
+func app(n int) appspec.Spec {
+	return appspec.Spec{Name: "app", Pack: des.PackName(n), Replicas: 1, Phase: appspec.PhaseRunning}
 }
 
 // A node that knows three others finds the rest, and all agree.

@@ -8,7 +8,7 @@ import (
 	"slices"
 	"time"
 
-	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/sim/chance"
 	"github.com/formthefog/formation/sim/des"
 	"github.com/formthefog/formation/sim/record"
@@ -322,8 +322,8 @@ func (r *run) shipInstance(i int, name string, replicas int) error {
 		return nil
 	}
 	n := len(r.names)
-	id, err := r.Ship(i, crdt.Spec{
-		Name: cmp.Or(name, fmt.Sprint("new-", n)), Pack: des.PackName(n + 1), Replicas: max(1, replicas), Phase: crdt.PhaseRunning,
+	id, err := r.Ship(i, appspec.Spec{
+		Name: cmp.Or(name, fmt.Sprint("new-", n)), Pack: des.PackName(n + 1), Replicas: max(1, replicas), Phase: appspec.PhaseRunning,
 	})
 	if err != nil {
 		return err
@@ -345,7 +345,7 @@ func (r *run) restartInstance(_ scenario.Step, rng *rand.Rand) error {
 		return nil
 	}
 	var restart uint64
-	if err := r.Set(i, id, func(s *crdt.Spec) { s.Restart++; restart = s.Restart }); err != nil {
+	if err := r.Set(i, id, func(s *appspec.Spec) { s.Restart++; restart = s.Restart }); err != nil {
 		return err
 	}
 	r.trackChange(i, id, restart)

@@ -16,6 +16,7 @@ import (
 	"github.com/libp2p/go-libp2p/core/metrics"
 
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/authors"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/sim/live/internal/confidential"
@@ -190,7 +191,7 @@ func (s *Swarm) authorAt(at int) (*crdt.Author, error) {
 
 // Ship makes the owner submit a new instance to a node, which acknowledges it once it is on disk.
 // It returns the instance's ID.
-func (s *Swarm) Ship(at int, spec crdt.Spec) (string, error) {
+func (s *Swarm) Ship(at int, spec appspec.Spec) (string, error) {
 	a, err := s.authorAt(at)
 	if err != nil {
 		return "", fmt.Errorf("ship: %w", err)
@@ -203,7 +204,7 @@ func (s *Swarm) Ship(at int, spec crdt.Spec) (string, error) {
 }
 
 // Set makes the owner change an instance through a node that knows it.
-func (s *Swarm) Set(at int, id string, change func(*crdt.Spec)) error {
+func (s *Swarm) Set(at int, id string, change func(*appspec.Spec)) error {
 	a, err := s.authorAt(at)
 	if err != nil {
 		return fmt.Errorf("set: %w", err)

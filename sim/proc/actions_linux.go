@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/internal/lists"
 	"github.com/formthefog/formation/sim/chance"
@@ -282,7 +283,7 @@ func (r *run) noteRefusal(s scenario.Step, n *node, err error) {
 }
 
 // shipThrough makes an owner ship an instance through a node, and records it once it is acknowledged.
-func (r *run) shipThrough(ctx context.Context, o *owner, n *node, spec crdt.Spec) error {
+func (r *run) shipThrough(ctx context.Context, o *owner, n *node, spec appspec.Spec) error {
 	var id string
 	err := o.signAndSubmit(ctx, n.client, r.network, func(au *crdt.Author) (raws [][]byte, err error) {
 		id, raws, err = au.Create(spec)
@@ -290,7 +291,7 @@ func (r *run) shipThrough(ctx context.Context, o *owner, n *node, spec crdt.Spec
 	})
 	if err == nil {
 		o.named[spec.Name] = id
-		r.fenced[id] = spec.Partition == crdt.PartitionFence
+		r.fenced[id] = spec.Partition == appspec.PartitionFence
 	}
 	return err
 }
@@ -307,12 +308,12 @@ func shipInstance(ctx context.Context, r *run, s scenario.Step, rng *rand.Rand) 
 	return nil
 }
 
-func (r *run) newSpec(name string, replicas int, contract string, rng *rand.Rand) crdt.Spec {
-	out := crdt.Spec{
-		Name: name, Pack: r.pack, Replicas: replicas, Partition: contract, Phase: crdt.PhaseRunning,
+func (r *run) newSpec(name string, replicas int, contract string, rng *rand.Rand) appspec.Spec {
+	out := appspec.Spec{
+		Name: name, Pack: r.pack, Replicas: replicas, Partition: contract, Phase: appspec.PhaseRunning,
 		VCPU: 1, MemoryBytes: cmp.Or(r.Plan.Workload.MemoryMiB<<20, 256<<20), DiskBytes: 1 << 30,
 	}
-	if contract == crdt.PartitionStopMinority || contract == crdt.PartitionFence {
+	if contract == appspec.PartitionStopMinority || contract == appspec.PartitionFence {
 		for _, i := range rng.Perm(len(r.nodes))[:cmp.Or(r.Plan.Workload.Voters, 3)] {
 			out.Voters = append(out.Voters, r.nodes[i].key)
 		}
@@ -321,18 +322,18 @@ func (r *run) newSpec(name string, replicas int, contract string, rng *rand.Rand
 }
 
 func restartInstance(ctx context.Context, r *run, s scenario.Step, rng *rand.Rand) error {
-	return r.changeInstance(ctx, s, rng, func(spec *crdt.Spec) { spec.Restart++ })
+	return r.changeInstance(ctx, s, rng, func(spec *appspec.Spec) { spec.Restart++ })
 }
 
 func scaleInstance(ctx context.Context, r *run, s scenario.Step, rng *rand.Rand) error {
 	replicas := cmp.Or(s.Replicas, 1+rng.IntN(maxDrawnReplicas))
-	return r.changeInstance(ctx, s, rng, func(spec *crdt.Spec) { spec.Replicas = replicas })
+	return r.changeInstance(ctx, s, rng, func(spec *appspec.Spec) { spec.Replicas = replicas })
 }
 
 // pickInstance returns the instance that a step names, or a random one of the owner's that the node
 // knows. It returns "" if there is none.
 func (r *run) pickInstance(s scenario.Step, au *crdt.Author, rng *rand.Rand) string {
-	mine := lists.Filter(au.Instances(), func(spec crdt.Spec) bool { return s.Name == "" || r.ownerAt(s.Owner).named[s.Name] == spec.ID })
+	mine := lists.Filter(au.Instances(), func(spec appspec.Spec) bool { return s.Name == "" || r.ownerAt(s.Owner).named[s.Name] == spec.ID })
 	if len(mine) == 0 {
 		return ""
 	}
@@ -356,7 +357,7 @@ func (r *run) atInstance(ctx context.Context, s scenario.Step, rng *rand.Rand, s
 	return nil
 }
 
-func (r *run) changeInstance(ctx context.Context, s scenario.Step, rng *rand.Rand, do func(*crdt.Spec)) error {
+func (r *run) changeInstance(ctx context.Context, s scenario.Step, rng *rand.Rand, do func(*appspec.Spec)) error {
 	return r.atInstance(ctx, s, rng, func(au *crdt.Author, id string) ([][]byte, error) { return au.Set(id, do) })
 }
 

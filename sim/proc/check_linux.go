@@ -9,7 +9,7 @@ import (
 	"slices"
 	"time"
 
-	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/sim/des"
 )
@@ -163,7 +163,7 @@ func (r *run) isSettled(ctx context.Context) (bool, string) {
 	claims := map[stmt.Key]int{}
 	for _, i := range all {
 		want := min(i.Desired.Replicas, len(r.remainingNodes()))
-		if i.Spec.Partition == crdt.PartitionFence {
+		if i.Spec.Partition == appspec.PartitionFence {
 			want = min(want, 1)
 		}
 		slots := map[int]bool{}
@@ -205,7 +205,7 @@ func (r *run) checkAcknowledged(ctx context.Context) error {
 				r.reportBroken(des.AckedKept, "n%d, owner %d: %v", n.i, k, err)
 			}
 			for name, id := range o.named { // any order: entries are independent
-				if !o.ended[id] && !slices.ContainsFunc(specs, func(s crdt.Spec) bool { return s.ID == id }) {
+				if !o.ended[id] && !slices.ContainsFunc(specs, func(s appspec.Spec) bool { return s.ID == id }) {
 					r.reportBroken(des.AckedKept, "n%d, owner %d: %s (%.8s) is missing, although it was acknowledged and never deleted", n.i, k, name, id)
 				}
 			}

@@ -13,7 +13,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/authors"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/sim/des"
@@ -67,7 +67,7 @@ func newFakeSwarm(t *testing.T, change func(node int, a answers)) fakeSwarm {
 	o := newOwner(1, 0)
 	au, err := authors.New(o.key, r.network, nil)
 	must(t, err)
-	id, made, err := au.Create(crdt.Spec{Name: "web", Pack: des.PackName(1), Replicas: 2, Phase: crdt.PhaseRunning})
+	id, made, err := au.Create(appspec.Spec{Name: "web", Pack: des.PackName(1), Replicas: 2, Phase: appspec.PhaseRunning})
 	must(t, err)
 	o.acked, o.named["web"], r.owners = made, id, []*owner{o}
 	var list []map[string]any
@@ -129,7 +129,7 @@ func TestWrongAnswersAreFound(t *testing.T) {
 		{"two replicas of one slot", func(_ int, a answers) { a.replica(1)["slot"] = 0 }, []des.Invariant{Settles}},
 		{"a replica that is not ready", func(_ int, a answers) { a.replica(1)["ready"] = false }, []des.Invariant{Settles}},
 		{"a fenced instance with two replicas", func(_ int, a answers) {
-			a.first()["spec"].(map[string]any)["partition"] = crdt.PartitionFence
+			a.first()["spec"].(map[string]any)["partition"] = appspec.PartitionFence
 		}, []des.Invariant{Settles}},
 		{"a VM that belongs to no replica", func(i int, a answers) {
 			if i == 1 {

@@ -7,7 +7,7 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/internal/lists"
 )
@@ -45,7 +45,7 @@ func describeDifference(a, b map[string]string) string {
 
 // compareWithSigned describes how a listing differs from an owner's statements. It returns "" if
 // they match.
-func compareWithSigned(listed []instance, of stmt.Key, specs []crdt.Spec) string {
+func compareWithSigned(listed []instance, of stmt.Key, specs []appspec.Spec) string {
 	var a, b []string
 	for _, i := range listed {
 		if i.Owner == of {

@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/authors"
 	"github.com/formthefog/formation/crdt/stmt"
 )
@@ -70,7 +71,7 @@ func (o *owner) submitTo(ctx context.Context, c *client, raws [][]byte) error {
 
 // checkStatements checks a node's statements of the owner. Each acknowledged statement must be
 // among them, or be superseded. It returns the instances that the statements describe.
-func (o *owner) checkStatements(raws [][]byte, network stmt.NetworkID) ([]crdt.Spec, error) {
+func (o *owner) checkStatements(raws [][]byte, network stmt.NetworkID) ([]appspec.Spec, error) {
 	// Use an open network: membership is for the nodes to check.
 	state := crdt.NewState(network, stmt.Key{}, crdt.NewModel())
 	for _, raw := range raws {

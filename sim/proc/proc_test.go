@@ -8,7 +8,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/authors"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/sim"
@@ -106,10 +106,10 @@ func TestLostStatementsAreNoticed(t *testing.T) {
 	o := newOwner(1, 0)
 	au, err := authors.New(o.key, network, nil)
 	must(t, err)
-	spec := crdt.Spec{Name: "web", Pack: "bafyreigdyrzt5sfp7udm7hu76uh7y26nf3efuylqabf3oclgtqy55fbzdi", Replicas: 2, Phase: crdt.PhaseRunning}
+	spec := appspec.Spec{Name: "web", Pack: "bafyreigdyrzt5sfp7udm7hu76uh7y26nf3efuylqabf3oclgtqy55fbzdi", Replicas: 2, Phase: appspec.PhaseRunning}
 	id, made, err := au.Create(spec)
 	must(t, err)
-	scaled, err := au.Set(id, func(s *crdt.Spec) { s.Replicas = 3 })
+	scaled, err := au.Set(id, func(s *appspec.Spec) { s.Replicas = 3 })
 	must(t, err)
 	o.acked = slices.Concat(made, scaled)
 	specs, err := o.checkStatements(o.acked, network)

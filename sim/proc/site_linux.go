@@ -9,7 +9,7 @@ import (
 	"slices"
 	"time"
 
-	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/sim/scenario"
@@ -63,7 +63,7 @@ type fault struct {
 func (r *run) openSite(ctx context.Context) error {
 	const name = "site"
 	spec := r.newSpec(name, 1, "", nil)
-	spec.DiskBytes, spec.Replicate, spec.Copies, spec.Expose = siteDisk, crdt.ReplicateSync, 2, []string{fmt.Sprint(sitePort, "/tcp public")}
+	spec.DiskBytes, spec.Replicate, spec.Copies, spec.Expose = siteDisk, appspec.ReplicateSync, 2, []string{fmt.Sprint(sitePort, "/tcp public")}
 	spec.Labels = map[string]string{plan.VolumesLabel: plan.VolumesKept, plan.CopiesLabel: plan.CopiesKept}
 	spec.Operators = []stmt.Key{r.nodes[serverA].key, r.nodes[serverB].key, r.nodes[witnessNode].key}
 	if err := r.shipThrough(ctx, r.ownerAt(0), r.nodes[serverA], spec); err != nil {

@@ -9,6 +9,7 @@ import (
 	"pgregory.net/rapid"
 
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/stmt"
 )
 
@@ -48,11 +49,11 @@ func TestNodesNeverOvercommit(t *testing.T) {
 				r.Draining = !r.Draining
 			case 6, 7, 8:
 				for range rapid.IntRange(1, 2).Draw(t, "resized") {
-					c.change(drawInstance(t, c), "other sizes", func(s *crdt.Spec) {
+					c.change(drawInstance(t, c), "other sizes", func(s *appspec.Spec) {
 						s.VCPU = rapid.IntRange(1, 6).Draw(t, "vcpu")
 						s.MemoryBytes = rapid.Uint64Range(1, 5).Draw(t, "memory") << 29
 						s.DiskBytes = rapid.Uint64Range(1, 3).Draw(t, "disk") * (5 << 30)
-						s.Phase = rapid.SampledFrom([]crdt.Phase{crdt.PhaseRunning, crdt.PhaseRunning, crdt.PhaseStopped}).Draw(t, "phase")
+						s.Phase = rapid.SampledFrom([]appspec.Phase{appspec.PhaseRunning, appspec.PhaseRunning, appspec.PhaseStopped}).Draw(t, "phase")
 					})
 				}
 			case 9:
@@ -109,7 +110,7 @@ func TestGrowthWaitsForRoom(t *testing.T) {
 	c.ship("db", 2, "p1")
 	c.run(10 * time.Second)
 	boots := func() int { return c.node(c.holder("web", 0)).vms["web-0"].boots }
-	c.change("web", "wants 4 GiB", func(s *crdt.Spec) { s.MemoryBytes = 4 << 30 })
+	c.change("web", "wants 4 GiB", func(s *appspec.Spec) { s.MemoryBytes = 4 << 30 })
 	c.run(10 * time.Second)
 	said := c.explain(1, "web")
 	spec := c.specs["web"]
@@ -130,11 +131,11 @@ func TestGrowthWaitsForRoom(t *testing.T) {
 }
 
 func TestASizeThatCanNeverFitKeepsNobodyWaiting(t *testing.T) {
-	for _, phase := range []crdt.Phase{crdt.PhaseRunning, crdt.PhaseStopped} {
+	for _, phase := range []appspec.Phase{appspec.PhaseRunning, appspec.PhaseStopped} {
 		c := newCluster(2)
 		c.ship("web", 2, "p1")
 		c.run(10 * time.Second)
-		c.change("web", "wants 30 GiB", func(s *crdt.Spec) { s.MemoryBytes, s.Phase = 30<<30, phase })
+		c.change("web", "wants 30 GiB", func(s *appspec.Spec) { s.MemoryBytes, s.Phase = 30<<30, phase })
 		c.run(10 * time.Second)
 		c.ship("db", 2, "p1")
 		c.run(20 * time.Second)
@@ -149,7 +150,7 @@ func TestASizeOverItsOwnersQuotaTakesNoRoom(t *testing.T) {
 	c.quota = &stmt.Quota{Memory: 1 << 30}
 	c.ship("web", 1, "p1")
 	c.run(10 * time.Second)
-	c.change("web", "wants 3 GiB", func(s *crdt.Spec) { s.MemoryBytes = 3 << 30 })
+	c.change("web", "wants 3 GiB", func(s *appspec.Spec) { s.MemoryBytes = 3 << 30 })
 	c.run(10 * time.Second)
 	if used := c.world(c.node(1)).Used(c.node(1).key); used.Memory > c.quota.Memory {
 		t.Errorf("the owner takes %d MiB of the node", used.Memory>>20)
@@ -160,7 +161,7 @@ func TestAStoppedReplicasNodeFetchesItsNewPack(t *testing.T) {
 	c := newCluster(1)
 	c.ship("web", 1, "p1")
 	c.run(10 * time.Second)
-	c.change("web", "stops with another pack", func(s *crdt.Spec) { s.Phase, s.Pack = crdt.PhaseStopped, "p2" })
+	c.change("web", "stops with another pack", func(s *appspec.Spec) { s.Phase, s.Pack = appspec.PhaseStopped, "p2" })
 	c.run(20 * time.Second)
 	if _, has := c.node(1).packs["p2"]; !has {
 		t.Errorf("the node has the packs %v", c.node(1).packs)

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/place"
 	"github.com/formthefog/formation/crdt/stmt"
 )
@@ -16,7 +17,7 @@ import (
 func settledFleet(nodes, instances int) World {
 	w := World{
 		Claims: map[string][]crdt.Claim{}, Dead: map[stmt.Key]time.Duration{},
-		MayRun: func(*crdt.Spec, stmt.Key) bool { return true },
+		MayRun: func(*appspec.Spec, stmt.Key) bool { return true },
 	}
 	for i := range nodes {
 		w.Nodes = append(w.Nodes, crdt.Node{
@@ -25,8 +26,8 @@ func settledFleet(nodes, instances int) World {
 	}
 	w.Ranks = &Ranks{}
 	for i := range instances {
-		s := crdt.Spec{
-			ID: fmt.Sprintf("i%05d", i), Name: "web", Replicas: 3, Pack: fmt.Sprintf("p%d", i), Phase: crdt.PhaseRunning,
+		s := appspec.Spec{
+			ID: fmt.Sprintf("i%05d", i), Name: "web", Replicas: 3, Pack: fmt.Sprintf("p%d", i), Phase: appspec.PhaseRunning,
 			VCPU: 1, MemoryBytes: 512 << 20, DiskBytes: 5 << 30, Generation: 1,
 		}
 		w.Instances = append(w.Instances, s)
@@ -83,7 +84,7 @@ func BenchmarkLook(b *testing.B) {
 // largeWorld is n nodes in 20 racks and m instances of two replicas, each where
 // the ranking wants it and ready.
 func largeWorld(n, m int) World {
-	w := World{Claims: map[string][]crdt.Claim{}, Dead: map[stmt.Key]time.Duration{}, MayRun: func(*crdt.Spec, stmt.Key) bool { return true }}
+	w := World{Claims: map[string][]crdt.Claim{}, Dead: map[stmt.Key]time.Duration{}, MayRun: func(*appspec.Spec, stmt.Key) bool { return true }}
 	for i := range n {
 		w.Nodes = append(w.Nodes, crdt.Node{
 			Key: stmt.Key{byte(i >> 8), byte(i), 1}, Total: crdt.Resources{CPUs: 64, Memory: 256 << 30, Disk: 4 << 40},
@@ -93,9 +94,9 @@ func largeWorld(n, m int) World {
 	w.Ranks = &Ranks{}
 	for i := range m {
 		sum := sha256.Sum256(fmt.Append(nil, i))
-		s := crdt.Spec{
+		s := appspec.Spec{
 			ID: fmt.Sprintf("%x", sum[:16]), Name: "app", Owner: stmt.Key{99}, Pack: fmt.Sprintf("%x", sum[16:]), Generation: 1, Replicas: 2,
-			Phase: crdt.PhaseRunning, VCPU: 1, MemoryBytes: 512 << 20, DiskBytes: 5 << 30,
+			Phase: appspec.PhaseRunning, VCPU: 1, MemoryBytes: 512 << 20, DiskBytes: 5 << 30,
 		}
 		w.Instances = append(w.Instances, s)
 		for slot, at := range firstN(w.rankedNodes(&s, w.isAvailable), 2) {

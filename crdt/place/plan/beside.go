@@ -5,6 +5,7 @@ import (
 	"time"
 
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/place"
 	"github.com/formthefog/formation/internal/codes"
 )
@@ -18,7 +19,7 @@ const DefaultBesideLimit = 3 * time.Minute
 
 // planBeside plans the two VMs of a replica whose VM does not run the release of s. It returns false
 // if the old VM must stop before the new one starts.
-func (p *planner) planBeside(s *crdt.Spec, claims []crdt.Claim, c crdt.Claim, vm VMStatus) bool {
+func (p *planner) planBeside(s *appspec.Spec, claims []crdt.Claim, c crdt.Claim, vm VMStatus) bool {
 	want := wantedVM(s, c)
 	begun := vm.Next != nil && vm.Next.runs(s)
 	if s.IsConfidential() || needsItsDisk(s, c, vm) && !(begun && vm.Next.Serves) || !begun && !p.tryBeside(s, claims, c, vm) {
@@ -51,12 +52,12 @@ func (p *planner) planBeside(s *crdt.Spec, claims []crdt.Claim, c crdt.Claim, vm
 
 // needsItsDisk reports whether the release of s must run on the disk of vm. That disk also stays if only its size or
 // the settings change.
-func needsItsDisk(s *crdt.Spec, c crdt.Claim, vm VMStatus) bool {
+func needsItsDisk(s *appspec.Spec, c crdt.Claim, vm VMStatus) bool {
 	return vm.Incarnation == Incarnation(s, s.Pack) && (vm.Written != codes.WrittenNothing || c.Pack == s.Pack || vm.Size.Disk != place.Need(*s).Disk)
 }
 
 // tryBeside reserves room for a second VM, if the replica may have one and needs one.
-func (p *planner) tryBeside(s *crdt.Spec, claims []crdt.Claim, c crdt.Claim, vm VMStatus) bool {
+func (p *planner) tryBeside(s *appspec.Spec, claims []crdt.Claim, c crdt.Claim, vm VMStatus) bool {
 	switch {
 	case !p.MayStartBeside || p.self == nil || !vm.Ready || vm.Why.Code == codes.Completed:
 		return false
@@ -66,7 +67,7 @@ func (p *planner) tryBeside(s *crdt.Spec, claims []crdt.Claim, c crdt.Claim, vm 
 		return false
 	case s.Restores[c.Slot].ID != "":
 		return false
-	case s.Partition == crdt.PartitionFence || vm.Fenced || len(s.HeldFor) > 0 || s.AwaitsRestore(&c):
+	case s.Partition == appspec.PartitionFence || vm.Fenced || len(s.HeldFor) > 0 || c.AwaitsRestore(s):
 		return false
 	case slices.ContainsFunc(claims, func(o crdt.Claim) bool { return o.Slot != c.Slot && o.Ready && !p.World.isDead(o.Node) }):
 		return false // another replica serves meanwhile
@@ -96,7 +97,7 @@ func (p *planner) tryBeside(s *crdt.Spec, claims []crdt.Claim, c crdt.Claim, vm 
 
 // peersAcceptNext reports whether the next VM of a replica could reach its owner's other replicas.
 // Guests learned of next VMs in the version that brought Claim.Follows.
-func (w World) peersAcceptNext(s *crdt.Spec, own crdt.Claim) bool {
+func (w World) peersAcceptNext(s *appspec.Spec, own crdt.Claim) bool {
 	for i := range w.Instances {
 		if o := &w.Instances[i]; o.Owner == s.Owner && slices.ContainsFunc(w.Claims[o.ID], func(c crdt.Claim) bool {
 			runs := c.Phase != crdt.ClaimStopped && c.Phase != crdt.ClaimFailed

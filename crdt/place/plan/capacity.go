@@ -2,6 +2,7 @@ package plan
 
 import (
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/place"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/internal/codes"
@@ -17,7 +18,7 @@ func maxResources(a, b crdt.Resources) crdt.Resources {
 }
 
 // keptRoom returns what a node reserves for a replica. One that sleeps needs all of place.Room only when it is placed.
-func keptRoom(s *crdt.Spec) crdt.Resources {
+func keptRoom(s *appspec.Spec) crdt.Resources {
 	r := place.Room(*s)
 	if s.Sleeps() {
 		r.CPUs, r.Memory = 0, idle.Share(r.Memory)
@@ -27,8 +28,8 @@ func keptRoom(s *crdt.Spec) crdt.Resources {
 
 // claimedRoom is the keptRoom of a claim. Growth that its node can never grant does not count, or one wrong size would
 // close the node to all new replicas and takeovers. Without a previous release, only that node knows the VM's size.
-func (w World) claimedRoom(s *crdt.Spec, c crdt.Claim) crdt.Resources {
-	if c.SpecGeneration >= s.Generation && s.Phase != crdt.PhaseStopped || w.fitsAlone(s, c.Node) {
+func (w World) claimedRoom(s *appspec.Spec, c crdt.Claim) crdt.Resources {
+	if c.SpecGeneration >= s.Generation && s.Phase != appspec.PhaseStopped || w.fitsAlone(s, c.Node) {
 		return keptRoom(s)
 	}
 	if previous, exists := s.Previous(); exists && w.fitsAlone(&previous, c.Node) {
@@ -38,7 +39,7 @@ func (w World) claimedRoom(s *crdt.Spec, c crdt.Claim) crdt.Resources {
 }
 
 // fitsAlone reports whether a node could run a replica of the size of s, if neither it nor the owner had any other.
-func (w World) fitsAlone(s *crdt.Spec, node stmt.Key) bool {
+func (w World) fitsAlone(s *appspec.Spec, node stmt.Key) bool {
 	n, need := w.nodeRecord(node), place.Need(*s)
 	if quota, bounded := w.quotaOf(s.Owner); bounded && exceededLimit(withResources(stmt.Quota{}, need), quota) != "" {
 		return false
@@ -86,7 +87,7 @@ func (p *planner) countReservations() {
 			if needsRoom(c) {
 				needs[id] = p.World.claimedRoom(s, c)
 			}
-			granted := needsRoom(c) && s.Phase != crdt.PhaseStopped && c.SpecGeneration >= s.Generation
+			granted := needsRoom(c) && s.Phase != appspec.PhaseStopped && c.SpecGeneration >= s.Generation
 			if granted || exists && vm.Size == (crdt.Resources{}) {
 				p.reserved[id] = maxResources(p.reserved[id], need)
 			}
@@ -126,11 +127,11 @@ func (p *planner) reserve(id string, need crdt.Resources) {
 
 // tryReserve reserves what the current spec of a claim needs, or explains why this node has no
 // room. It does not check resources that are reserved already.
-func (p *planner) tryReserve(s *crdt.Spec, c crdt.Claim) string {
+func (p *planner) tryReserve(s *appspec.Spec, c crdt.Claim) string {
 	return p.tryReserveAs(VMID(c.Instance, c.Slot), s)
 }
 
-func (p *planner) tryReserveAs(id string, s *crdt.Spec) string {
+func (p *planner) tryReserveAs(id string, s *appspec.Spec) string {
 	if p.self == nil {
 		return ""
 	}
@@ -155,7 +156,7 @@ func (p *planner) tryReserveAs(id string, s *crdt.Spec) string {
 
 // refuseChange keeps a replica as it was before a change that exceeds the size limits, the owner's
 // quota or this node's capacity. It returns false if there is no replica to keep.
-func (p *planner) refuseChange(s *crdt.Spec, c crdt.Claim, why string) bool {
+func (p *planner) refuseChange(s *appspec.Spec, c crdt.Claim, why string) bool {
 	vm, exists := p.VMs[VMID(c.Instance, c.Slot)]
 	switch {
 	case !exists && c.Phase == crdt.ClaimFailed:
@@ -163,10 +164,10 @@ func (p *planner) refuseChange(s *crdt.Spec, c crdt.Claim, why string) bool {
 		return true
 	case !exists:
 		return false
-	case s.Partition == crdt.PartitionFence && !vm.Fenced:
+	case s.Partition == appspec.PartitionFence && !vm.Fenced:
 		p.releaseClaim(c, codes.ChangeRefused, reasonChangeRefused+why) // its shim would not pause it
 		return false
-	case s.Partition == crdt.PartitionFence:
+	case s.Partition == appspec.PartitionFence:
 		p.requestLease(s, c)
 	}
 	p.keep[c.Pack] = true
@@ -195,7 +196,7 @@ func (w World) usageByNode() map[stmt.Key]crdt.Resources {
 }
 
 // eachUse calls use for each replica and each copy of s, with its node and its size.
-func (w World) eachUse(s *crdt.Spec, use func(node stmt.Key, r crdt.Resources)) {
+func (w World) eachUse(s *appspec.Spec, use func(node stmt.Key, r crdt.Resources)) {
 	for _, c := range w.Claims[s.ID] {
 		if isRefused(c) || isParked(c) {
 			use(c.Node, crdt.Resources{Disk: place.Need(*s).Disk})
@@ -225,7 +226,7 @@ func (w World) Free(n crdt.Node) crdt.Resources {
 
 // noRoomReason explains why n has no room for another replica of s beside used. It is empty if
 // there is room. ineligibleReason checks the node's total capacity.
-func noRoomReason(n *crdt.Node, used crdt.Resources, s *crdt.Spec) string {
+func noRoomReason(n *crdt.Node, used crdt.Resources, s *appspec.Spec) string {
 	if n.Full {
 		return "its budget of state has no room for another replica"
 	}

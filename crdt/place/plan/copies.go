@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/internal/codes"
 	"github.com/formthefog/formation/internal/lists"
@@ -53,7 +54,7 @@ type CopyWant struct {
 	Hold  bool   // stay the holder, or try a takeover
 	Found bool   // begin the first record, with the disks as they are
 	// Override is the owner's order for this takeover, or zero.
-	Override crdt.Takeover
+	Override appspec.Takeover
 	// Standbys and Voters are those that a holder wants. Voters include the holder.
 	Standbys, Voters []stmt.Key
 	HandTo           stmt.Key   // may take over once the VM has stopped
@@ -107,7 +108,7 @@ func (p *planner) hasLasted(key CopyTimer, d time.Duration) bool {
 // slotRole is this node's view of one slot of which it has a part or a claim.
 type slotRole struct {
 	Slot
-	spec     *crdt.Spec
+	spec     *appspec.Spec
 	claims   []crdt.Claim // on the instance
 	data     copiedSlot   // with this node's present part
 	status   CopyStatus   // zero if the node is no member
@@ -122,7 +123,7 @@ type slotRole struct {
 func (r *slotRole) isMember() bool { return r.status.Origin != 0 }
 
 // roleIn combines what this node has published about a slot with what its copying service reports.
-func (p *planner) roleIn(s *crdt.Spec, slot int) *slotRole {
+func (p *planner) roleIn(s *appspec.Spec, slot int) *slotRole {
 	r := &slotRole{Slot: Slot{s.ID, slot}, spec: s, claims: p.World.Claims[s.ID], before: &crdt.Copy{}}
 	r.status = p.Copies[r.Slot]
 	own := crdt.Claim{Node: p.Self, Instance: s.ID, Slot: slot, CopyOnly: true}
@@ -159,7 +160,7 @@ func (p *planner) roleIn(s *crdt.Spec, slot int) *slotRole {
 	return r
 }
 
-func newCopyWant(s *crdt.Spec, slot int) CopyWant {
+func newCopyWant(s *appspec.Spec, slot int) CopyWant {
 	if !s.HasCopies() {
 		return CopyWant{Slot: Slot{s.ID, slot}, Owner: s.Owner, Off: true}
 	}
@@ -194,7 +195,7 @@ func (r *slotRole) reportedPart(others []crdt.Claim) *crdt.Copy {
 }
 
 // rolesIn returns this node's roles in the slots of s that have or need copies, by slot.
-func (p *planner) rolesIn(s *crdt.Spec, own []crdt.Claim) []*slotRole {
+func (p *planner) rolesIn(s *appspec.Spec, own []crdt.Claim) []*slotRole {
 	if !s.HasCopies() && len(p.World.Copies[s.ID]) == 0 && len(p.Copies) == 0 && !slices.ContainsFunc(own, func(c crdt.Claim) bool { return c.Copy != nil }) {
 		return nil
 	}
@@ -311,7 +312,7 @@ func (p *planner) giveUpClaim(r *slotRole, d Decision) {
 
 // finishCopies completes the plan of an instance: it adds this node's parts to the claims from
 // firstClaim on, publishes the other parts, and lists the wants.
-func (p *planner) finishCopies(s *crdt.Spec, roles []*slotRole, firstClaim int) {
+func (p *planner) finishCopies(s *appspec.Spec, roles []*slotRole, firstClaim int) {
 	claims := p.out.Claims[firstClaim:]
 	for i := range claims {
 		c := &claims[i]
@@ -345,7 +346,7 @@ func (p *planner) publishPart(slot Slot, owner stmt.Key, part *crdt.Copy) {
 
 // mayFound reports whether the disks of a claim on a slot without copies may become the first copy
 // now. No VM must write to them without a log.
-func (p *planner) mayFound(s *crdt.Spec, c *crdt.Claim) bool {
+func (p *planner) mayFound(s *appspec.Spec, c *crdt.Claim) bool {
 	id := VMID(c.Instance, c.Slot)
 	at := slices.IndexFunc(p.out.VMs, func(v VM) bool { return v.ID == id })
 	if !s.HasCopies() || at < 0 {
@@ -354,7 +355,7 @@ func (p *planner) mayFound(s *crdt.Spec, c *crdt.Claim) bool {
 	want := p.out.VMs[at]
 	vm, exists := p.VMs[id]
 	if !want.Copied {
-		return (s.Phase == crdt.PhaseStopped || isRefused(*c)) && vm.Phase == VMStopped
+		return (s.Phase == appspec.PhaseStopped || isRefused(*c)) && vm.Phase == VMStopped
 	}
 	return !exists || vm.Phase == VMStopped || vm.Why.Code == codes.AwaitsCopy || vm.Restart == want.Restart
 }
@@ -427,7 +428,7 @@ func (p *planner) ownInstances() func(func(int) bool) {
 }
 
 // isCopied reports whether any node has a part in a slot's data. No node may claim it as vacant.
-func (p *planner) isCopied(s *crdt.Spec, slot int) bool {
+func (p *planner) isCopied(s *appspec.Spec, slot int) bool {
 	d := p.World.copiedSlot(s, slot)
 	return d.exists() && !p.World.isGivenUp(s, d) || p.Copies[Slot{s.ID, slot}].Origin != 0
 }

@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/internal/codes"
 )
@@ -48,11 +49,11 @@ func (p *planner) planHandover(r *slotRole, c *crdt.Claim) handover {
 	}
 	move, ordered := pendingMove(s, *c)
 	if ordered && move.To == p.Self {
-		c.Move, ordered, move = crdt.MoveResult{ID: move.ID}, false, crdt.Move{}
+		c.Move, ordered, move = crdt.MoveResult{ID: move.ID}, false, appspec.Move{}
 	}
 	if ordered && r.before.Handover == 0 {
 		if why := p.quotaMoveRefusal(s, *c); why != "" {
-			c.Move, ordered, move = crdt.MoveResult{ID: move.ID, Failed: why}, false, crdt.Move{}
+			c.Move, ordered, move = crdt.MoveResult{ID: move.ID, Failed: why}, false, appspec.Move{}
 		}
 	}
 	if p.World.isUnwritable(p.Self) { // a standby takes over as from a dead node, if it can
@@ -143,7 +144,7 @@ func (p *planner) hasFailedHere(r *slotRole, c crdt.Claim) bool {
 
 // chooseTarget returns the node that the replica moves to, or why there is none. It keeps the present
 // target while that is possible.
-func (p *planner) chooseTarget(r *slotRole, move crdt.Move, ordered bool, suits func(stmt.Key) bool) (target stmt.Key, failure string) {
+func (p *planner) chooseTarget(r *slotRole, move appspec.Move, ordered bool, suits func(stmt.Key) bool) (target stmt.Key, failure string) {
 	s := r.spec
 	if !move.To.IsZero() {
 		// A former holder that has just returned gives its claim up in a moment. Until then it is not prepared.
@@ -179,7 +180,7 @@ func (p *planner) chooseTarget(r *slotRole, move crdt.Move, ordered bool, suits 
 
 // targetRefusal explains why a replica cannot move to a node. The text follows the node's name, and is
 // empty if the replica can. d is zero for a replica without copies.
-func (p *planner) targetRefusal(s *crdt.Spec, d copiedSlot, k stmt.Key) string {
+func (p *planner) targetRefusal(s *appspec.Spec, d copiedSlot, k stmt.Key) string {
 	if why := p.World.takeoverRefusal(s, d, k, p.usedBy(k)); why != "" {
 		return why
 	}
@@ -249,4 +250,6 @@ const (
 )
 
 // leavesWithHost reports whether a copied replica moves because this node's host shuts down.
-func (p *planner) leavesWithHost(s *crdt.Spec) bool { return p.Leaving && s.Phase != crdt.PhaseStopped }
+func (p *planner) leavesWithHost(s *appspec.Spec) bool {
+	return p.Leaving && s.Phase != appspec.PhaseStopped
+}

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/internal/codes"
 )
@@ -18,7 +19,7 @@ import (
 type copySwarm struct {
 	t         *testing.T
 	now       time.Duration
-	spec      crdt.Spec
+	spec      appspec.Spec
 	nodes     []crdt.Node
 	dead      map[stmt.Key]time.Duration
 	quota     stmt.Quota
@@ -46,9 +47,9 @@ var db0 = Slot{"db", 0}
 // newCopySwarm returns a swarm that ranks its nodes n1, n2, n3 and so on.
 func newCopySwarm(t *testing.T, nodes int) *copySwarm {
 	c := &copySwarm{t: t, now: time.Hour, dead: map[stmt.Key]time.Duration{}, hosts: map[int]*copyHost{}}
-	c.spec = crdt.Spec{
-		ID: "db", Name: "db", Owner: stmt.Key{99}, Pack: "A", Generation: 1, Replicas: 1, Phase: crdt.PhaseRunning, VCPU: 1, MemoryBytes: 1 << 30, DiskBytes: 10 << 30,
-		Replicate: crdt.ReplicateSync, Labels: map[string]string{CopiesLabel: CopiesKept},
+	c.spec = appspec.Spec{
+		ID: "db", Name: "db", Owner: stmt.Key{99}, Pack: "A", Generation: 1, Replicas: 1, Phase: appspec.PhaseRunning, VCPU: 1, MemoryBytes: 1 << 30, DiskBytes: 10 << 30,
+		Replicate: appspec.ReplicateSync, Labels: map[string]string{CopiesLabel: CopiesKept},
 	}
 	for salt := 0; ; salt++ {
 		c.nodes = nil
@@ -76,7 +77,7 @@ func (c *copySwarm) keys(ids ...int) (out []stmt.Key) {
 	return out
 }
 
-func (c *copySwarm) change(edit func(*crdt.Spec)) {
+func (c *copySwarm) change(edit func(*appspec.Spec)) {
 	edit(&c.spec)
 	c.spec.Generation++
 }
@@ -131,11 +132,13 @@ func (c *copySwarm) start(standbys ...int) {
 func (c *copySwarm) world() World {
 	w := World{
 		Nodes: slices.Clone(c.nodes), Show: showKey, Claims: map[string][]crdt.Claim{}, Copies: map[string][]crdt.Claim{}, Dead: c.dead, Seen: map[stmt.Key]bool{},
-		MayRun:  func(s *crdt.Spec, k stmt.Key) bool { return len(s.Operators) == 0 || slices.Contains(s.Operators, k) },
+		MayRun: func(s *appspec.Spec, k stmt.Key) bool {
+			return len(s.Operators) == 0 || slices.Contains(s.Operators, k)
+		},
 		Quota:   func(stmt.Key) (stmt.Quota, bool) { return c.quota, c.quota != stmt.Quota{} },
 		Deleted: func(stmt.Key, string) bool { return c.deleted },
 	}
-	w.RemovedHosts = func(*crdt.Spec, int) []stmt.Key { return c.removed }
+	w.RemovedHosts = func(*appspec.Spec, int) []stmt.Key { return c.removed }
 	w.Stranded = func(string) (out []crdt.Claim) {
 		for _, n := range c.nodes {
 			if w.HasLostVouch(&c.spec, n.Key) {
@@ -145,7 +148,7 @@ func (c *copySwarm) world() World {
 		return out
 	}
 	if !c.deleted {
-		w.Instances = []crdt.Spec{c.spec}
+		w.Instances = []appspec.Spec{c.spec}
 	}
 	for _, n := range c.nodes {
 		w.Seen[n.Key] = !w.isDead(n.Key)
@@ -326,5 +329,5 @@ func (c *copySwarm) expectDecision(want string) {
 }
 
 func (c *copySwarm) orderMove(id string, to stmt.Key) {
-	c.change(func(s *crdt.Spec) { s.Moves = map[int]crdt.Move{0: {ID: id, To: to}} })
+	c.change(func(s *appspec.Spec) { s.Moves = map[int]appspec.Move{0: {ID: id, To: to}} })
 }

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/place"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/internal/codes"
@@ -87,17 +88,17 @@ func (p *planner) planHolderVM(r *slotRole, c crdt.Claim, h handover, kept bool)
 	case h.step != 0 && h.step != crdt.HandoverLive || h.isForbidden() || r.part.Parked:
 		p.keep[c.Pack], p.keep[s.Pack] = true, true
 		p.stopVM(s, c, vm, exists)
-		if exists && vm.Why.Code == codes.SwitchedOff && s.Phase != crdt.PhaseStopped && !h.isForbidden() && !r.part.Parked {
+		if exists && vm.Why.Code == codes.SwitchedOff && s.Phase != appspec.PhaseStopped && !h.isForbidden() && !r.part.Parked {
 			p.out.VMs[firstVM].Run = true // it stays off, and a stop would make its next node start it
 		}
 	case !exists && (kept || p.runsOtherSlot(r)):
 		p.failClaim(s, c, reasonSecondSlot)
 		return false
-	case refusal != "" && s.Phase != crdt.PhaseStopped:
+	case refusal != "" && s.Phase != appspec.PhaseStopped:
 		p.refuseChange(s, c, refusal)
 	case p.mustHaltReason(s, c) != "":
 		p.haltForMinority(s, c, p.mustHaltReason(s, c))
-	case s.Phase == crdt.PhaseStopped && !exists:
+	case s.Phase == appspec.PhaseStopped && !exists:
 		p.planStoppedVM(s, c)
 	default:
 		p.planVM(s, r.claims, c)
@@ -126,7 +127,7 @@ func (p *planner) planHolderVM(r *slotRole, c crdt.Claim, h handover, kept bool)
 
 // planStoppedVM defines the VM of a stopped replica that this node has taken over, so that the owner
 // can back its disks up and restore them.
-func (p *planner) planStoppedVM(s *crdt.Spec, c crdt.Claim) {
+func (p *planner) planStoppedVM(s *appspec.Spec, c crdt.Claim) {
 	p.fetchPack(s.Pack, true)
 	c.Pack, c.SpecGeneration = s.Pack, s.Generation
 	p.stopVM(s, c, VMStatus{}, false)
@@ -143,7 +144,7 @@ func (p *planner) runsOtherSlot(r *slotRole) bool {
 	})
 }
 
-func (p *planner) failClaim(s *crdt.Spec, c crdt.Claim, why string) {
+func (p *planner) failClaim(s *appspec.Spec, c crdt.Claim, why string) {
 	c.Phase, c.SpecGeneration = crdt.ClaimFailed, s.Generation
 	setReason(&c, codes.NoNode, why)
 	p.keepFailedClaim(c)

@@ -5,6 +5,7 @@ import (
 	"time"
 
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/stmt"
 )
 
@@ -35,7 +36,7 @@ func (p *planner) firstHandoverStep(r *slotRole, ordered bool) crdt.Handover {
 	vm, exists := p.VMs[VMID(r.Instance, r.Slot.Slot)]
 	failedAt, hasFailed := p.out.Timers.Copies[CopyTimer{Slot: r.Slot, Kind: timerLiveFailed}]
 	switch {
-	case !r.status.MovesLive || !exists || vm.Phase == VMStopped || s.Phase == crdt.PhaseStopped:
+	case !r.status.MovesLive || !exists || vm.Phase == VMStopped || s.Phase == appspec.PhaseStopped:
 	case s.IsConfidential():
 		r.part.Restarts = "it is confidential"
 	case vm.Fenced:
@@ -121,7 +122,7 @@ func (p *planner) describeHandover(r *slotRole, d *Decision, c *crdt.Claim) {
 
 // WhyMoveRestarted returns why the move of s.Moves[slot] was not live. It is empty if the move was live,
 // if it is not done, or if the VM did not run.
-func (w World) WhyMoveRestarted(s *crdt.Spec, slot int) (why string) {
+func (w World) WhyMoveRestarted(s *appspec.Spec, slot int) (why string) {
 	for _, c := range w.Claims[s.ID] {
 		if c.Slot == slot && c.Move.ID == s.Moves[slot].ID {
 			why = cmp.Or(why, c.Move.Restarted)

@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/place"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/internal/lists"
@@ -25,7 +26,7 @@ func (p *planner) chooseMembers(r *slotRole, target stmt.Key) {
 	standbys := p.chooseStandbys(r, p.allowedStandbys(r.spec, r.Slot.Slot), target)
 	r.want.Standbys, r.want.Voters = standbys, p.chooseVoters(r, standbys)
 	if !target.IsZero() && !slices.Contains(standbys, target) {
-		r.want.Standbys = append(standbys[:min(len(standbys), crdt.MaxCopies-2)], target)
+		r.want.Standbys = append(standbys[:min(len(standbys), appspec.MaxCopies-2)], target)
 	}
 }
 
@@ -68,7 +69,7 @@ func (p *planner) chooseStandbys(r *slotRole, n int, target stmt.Key) []stmt.Key
 }
 
 // mayKeepData reports whether n runs VMs at all, and only its size or its processor could keep it from running s.
-func (w World) mayKeepData(s *crdt.Spec, n *crdt.Node) bool {
+func (w World) mayKeepData(s *appspec.Spec, n *crdt.Node) bool {
 	return n.Total.Memory > 0 && Welcomes(n.Labels, s) && !w.isDataExcluded(s, n)
 }
 
@@ -91,14 +92,14 @@ func (r *slotRole) presentMembers(self stmt.Key, role crdt.CopyRoles, listed []s
 func keepsCopies(n *crdt.Node) bool { return n != nil && n.Labels[CopiesLabel] == CopiesKept }
 
 // isExcluded reports whether s may not run on n, however large n were.
-func (w World) isExcluded(s *crdt.Spec, n *crdt.Node) bool {
+func (w World) isExcluded(s *appspec.Spec, n *crdt.Node) bool {
 	large := *n
 	large.Total = maxResources(large.Total, place.Need(*s))
 	return w.ineligibleReason(&large, s) != ""
 }
 
 // isDataExcluded is isExcluded for the disks of s, which a node of any architecture can keep.
-func (w World) isDataExcluded(s *crdt.Spec, n *crdt.Node) bool {
+func (w World) isDataExcluded(s *appspec.Spec, n *crdt.Node) bool {
 	if arch := place.ArchOf(s.Labels); arch != place.ArchOf(n.Labels) && keepsCopies(n) {
 		n = new(*n)
 		n.Labels = maps.Clone(n.Labels)
@@ -108,7 +109,7 @@ func (w World) isDataExcluded(s *crdt.Spec, n *crdt.Node) bool {
 }
 
 // mayGetCopy reports whether a node could become a new standby now.
-func (p *planner) mayGetCopy(s *crdt.Spec, n *crdt.Node) bool {
+func (p *planner) mayGetCopy(s *appspec.Spec, n *crdt.Node) bool {
 	need := crdt.Resources{Disk: place.Need(*s).Disk}
 	return keepsCopies(n) && p.World.isAvailable(n) && !n.Full && !Unwritable(n.Labels) && p.usedBy(n.Key).Disk+need.Disk <= n.Total.Disk && p.World.limitReason(n, s, need) == ""
 }
@@ -127,7 +128,7 @@ func (p *planner) isStalled(r *slotRole, k stmt.Key) bool {
 
 // bestNewMember returns the node that may run s and passes able, and best complements this node and
 // chosen: first one in this node's region, then one in the least used failure domain, then by rank.
-func (p *planner) bestNewMember(s *crdt.Spec, chosen []stmt.Key, able func(*crdt.Node) bool) (best stmt.Key, found bool) {
+func (p *planner) bestNewMember(s *appspec.Spec, chosen []stmt.Key, able func(*crdt.Node) bool) (best stmt.Key, found bool) {
 	domains, region := map[place.Domain]int{}, ""
 	if p.self != nil {
 		region = believedCandidate(s, p.self).Region
@@ -142,7 +143,7 @@ func (p *planner) bestNewMember(s *crdt.Spec, chosen []stmt.Key, able func(*crdt
 		n := &p.World.Nodes[i]
 		cost := domains[place.DomainOf(believedCandidate(s, n))]
 		if believedCandidate(s, n).Region != region {
-			cost += crdt.MaxCopies
+			cost += appspec.MaxCopies
 		}
 		if !found || cost < lowest {
 			best, lowest, found = n.Key, cost, true
@@ -161,8 +162,8 @@ func (p *planner) chooseVoters(r *slotRole, standbys []stmt.Key) []stmt.Key {
 	switch {
 	case len(standbys) == 0:
 		n = 1
-	case r.spec.WantedCopies() == crdt.MaxCopies:
-		n = crdt.MaxCopies
+	case r.spec.WantedCopies() == appspec.MaxCopies:
+		n = appspec.MaxCopies
 	}
 	voters, present := []stmt.Key{p.Self}, r.presentMembers(p.Self, crdt.WantedVoter, r.status.Voters)
 	add := func(node *crdt.Node) {

@@ -5,6 +5,7 @@ import (
 	"time"
 
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/internal/codes"
 )
@@ -17,7 +18,7 @@ func TestCopiedReplicaIsHandedOver(t *testing.T) {
 		"drain": func(c *copySwarm) { c.node(1).Draining = true },
 		"another region": func(c *copySwarm) {
 			c.node(2).Region, c.node(3).Region = "west", "west"
-			c.change(func(s *crdt.Spec) { s.Region = "west" })
+			c.change(func(s *appspec.Spec) { s.Region = "west" })
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
@@ -165,7 +166,7 @@ func TestHostThatShutsDownHandsRunningReplicasOver(t *testing.T) {
 			c := newCopySwarm(t, 3)
 			c.start(2, 3)
 			if tt.stopped {
-				c.change(func(s *crdt.Spec) { s.Phase = crdt.PhaseStopped })
+				c.change(func(s *appspec.Spec) { s.Phase = appspec.PhaseStopped })
 			}
 			for _, id := range tt.leaving {
 				c.node(id).Labels[LeavingLabel] = LeavingNow

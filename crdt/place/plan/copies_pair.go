@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/copyrules"
 	"github.com/formthefog/formation/internal/codes"
 )
@@ -22,15 +23,15 @@ import (
 const newsTime = 2 * time.Minute
 
 // isPairWithoutVolumes reports whether a slot has two members, and nothing but its disk to lose.
-func isPairWithoutVolumes(s *crdt.Spec, d copiedSlot) bool {
-	return len(d.parts) == 2 && s.HasCopies() && s.Replicate != crdt.ReplicateStrict && !KeepsData(s.Labels, s.Env) &&
+func isPairWithoutVolumes(s *appspec.Spec, d copiedSlot) bool {
+	return len(d.parts) == 2 && s.HasCopies() && s.Replicate != appspec.ReplicateStrict && !KeepsData(s.Labels, s.Env) &&
 		!countsVoters(s) && !s.IsConfidential() && s.Restores[d.slot].ID == ""
 }
 
 // needsNoOrder reports whether the standby of a pair gives itself the order if the holder dies.
-func needsNoOrder(s *crdt.Spec, d copiedSlot) bool {
+func needsNoOrder(s *appspec.Spec, d copiedSlot) bool {
 	holder, hasClaim := d.holderClaim()
-	return hasClaim && isPairWithoutVolumes(s, d) && isKnownToLackData(holder) && s.Phase != crdt.PhaseStopped
+	return hasClaim && isPairWithoutVolumes(s, d) && isKnownToLackData(holder) && s.Phase != appspec.PhaseStopped
 }
 
 func isKnownToLackData(c crdt.Claim) bool {
@@ -38,13 +39,13 @@ func isKnownToLackData(c crdt.Claim) bool {
 }
 
 // ownOrder returns an order for this node that is some eras ahead.
-func (p *planner) ownOrder(r *slotRole, eras uint16) crdt.Takeover {
+func (p *planner) ownOrder(r *slotRole, eras uint16) appspec.Takeover {
 	era := max(copyrules.Epoch(r.data.epoch).Era(), r.spec.Takeovers[r.Slot.Slot].Era)
-	return crdt.Takeover{Node: p.Self, Era: era + eras, After: r.data.epoch}
+	return appspec.Takeover{Node: p.Self, Era: era + eras, After: r.data.epoch}
 }
 
 // orderOfStandby returns the order for a takeover that is due.
-func (p *planner) orderOfStandby(r *slotRole) crdt.Takeover {
+func (p *planner) orderOfStandby(r *slotRole) appspec.Takeover {
 	holder, hasClaim := r.data.holderClaim()
 	if order := p.orderFor(r); order.Era != 0 || !r.want.Hold || !hasClaim || holder.Node == p.Self {
 		return order
@@ -52,11 +53,11 @@ func (p *planner) orderOfStandby(r *slotRole) crdt.Takeover {
 	if needsNoOrder(r.spec, r.data) && p.World.isDead(holder.Node) {
 		return p.ownOrder(r, 1)
 	}
-	return crdt.Takeover{}
+	return appspec.Takeover{}
 }
 
 // orderOfHolder returns the order with which the holder of c keeps its slot.
-func (p *planner) orderOfHolder(r *slotRole, c crdt.Claim) crdt.Takeover {
+func (p *planner) orderOfHolder(r *slotRole, c crdt.Claim) appspec.Takeover {
 	order := p.orderFor(r)
 	if !isPairWithoutVolumes(r.spec, r.data) {
 		return order

@@ -6,7 +6,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/internal/codes"
 )
@@ -42,17 +42,17 @@ func (c *copySwarm) loseSightOf(id int) { c.dead = map[stmt.Key]time.Duration{c.
 func TestSurvivorOfTwoTakesOverOnlyAReplicaWithoutData(t *testing.T) {
 	for name, k := range map[string]struct {
 		written codes.Written
-		change  func(*crdt.Spec)
+		change  func(*appspec.Spec)
 		era     uint16
 	}{
 		"nothing":  {written: codes.WrittenNothing, era: 1},
 		"start-up": {written: codes.WrittenAtStartUp, era: 1},
 		"data":     {written: codes.WrittenData},
 		"unknown":  {},
-		"volumes":  {written: codes.WrittenNothing, change: func(s *crdt.Spec) { s.Labels[VolumesLabel] = VolumesKept }},
-		"strict":   {written: codes.WrittenNothing, change: func(s *crdt.Spec) { s.Replicate = crdt.ReplicateStrict }},
-		"stopped":  {written: codes.WrittenNothing, change: func(s *crdt.Spec) { s.Phase = crdt.PhaseStopped }},
-		"restored": {written: codes.WrittenNothing, change: func(s *crdt.Spec) { s.Restores = map[int]crdt.Restore{0: {ID: "r"}} }},
+		"volumes":  {written: codes.WrittenNothing, change: func(s *appspec.Spec) { s.Labels[VolumesLabel] = VolumesKept }},
+		"strict":   {written: codes.WrittenNothing, change: func(s *appspec.Spec) { s.Replicate = appspec.ReplicateStrict }},
+		"stopped":  {written: codes.WrittenNothing, change: func(s *appspec.Spec) { s.Phase = appspec.PhaseStopped }},
+		"restored": {written: codes.WrittenNothing, change: func(s *appspec.Spec) { s.Restores = map[int]appspec.Restore{0: {ID: "r"}} }},
 	} {
 		t.Run(name, func(t *testing.T) {
 			c := newPair(t, k.written)

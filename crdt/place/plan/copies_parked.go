@@ -2,6 +2,7 @@ package plan
 
 import (
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/stmt"
 )
 
@@ -12,7 +13,7 @@ import (
 func isParked(c crdt.Claim) bool { return c.Copy != nil && c.Copy.Parked }
 
 // successors returns the nodes that take a slot over from an absent holder, in turn. They park it unless canRun.
-func (w World) successors(s *crdt.Spec, d copiedSlot, usedBy func(stmt.Key) crdt.Resources) (turns []stmt.Key, canRun bool) {
+func (w World) successors(s *appspec.Spec, d copiedSlot, usedBy func(stmt.Key) crdt.Resources) (turns []stmt.Key, canRun bool) {
 	if turns = w.takeoverTurns(s, d, usedBy); len(turns) > 0 {
 		return turns, true
 	}
@@ -26,7 +27,7 @@ func (w World) successors(s *crdt.Spec, d copiedSlot, usedBy func(stmt.Key) crdt
 }
 
 // parkedCause explains a parked replica that no node is about to get.
-func (w World) parkedCause(s *crdt.Spec, c crdt.Claim) cause {
+func (w World) parkedCause(s *appspec.Spec, c crdt.Claim) cause {
 	why := w.shortageReason(s, "no node")
 	return cause{why.code, "has its data on " + w.nodeName(c.Node) + ", and " + why.text}
 }

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/copyrules"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/internal/codes"
@@ -48,7 +49,7 @@ type ReplicaCopies struct {
 	NeedsAcceptLoss bool
 	// Takeover is the order that the owner would sign now, without AcceptLoss. Its Node is zero if no
 	// node that answers has a usable copy and may hold the replica.
-	Takeover crdt.Takeover
+	Takeover appspec.Takeover
 	// Text sums this up for people, in one line.
 	Text string
 }
@@ -97,7 +98,7 @@ func (r ReplicaCopies) DescribeLoss() string {
 
 // CopiesOf describes the copies of one replica. now is in Unix seconds, and only fills InStepAt of the
 // standbys that are in step. ok is false if the spec asks for no copies, and none are left.
-func (w World) CopiesOf(s *crdt.Spec, slot int, now int64) (r ReplicaCopies, ok bool) {
+func (w World) CopiesOf(s *appspec.Spec, slot int, now int64) (r ReplicaCopies, ok bool) {
 	s = activeSpec(s)
 	d := w.copiedSlot(s, slot)
 	r = ReplicaCopies{Slot: slot, Wanted: s.WantedCopies() - 1, Loss: LossEverything}
@@ -180,7 +181,7 @@ func (w World) reportStandbys(r *ReplicaCopies, d copiedSlot, used map[stmt.Key]
 	}
 }
 
-func (w World) reportWaiting(r *ReplicaCopies, s *crdt.Spec, d copiedSlot, turns []stmt.Key) {
+func (w World) reportWaiting(r *ReplicaCopies, s *appspec.Spec, d copiedSlot, turns []stmt.Key) {
 	// A running holder needs the owner if most of its voters are gone. Its flushes then wait.
 	holds := !r.HolderAbsent && d.partOf(d.holder).Holds && !d.partOf(d.holder).NeedsOwner
 	for _, c := range d.parts {
@@ -191,7 +192,7 @@ func (w World) reportWaiting(r *ReplicaCopies, s *crdt.Spec, d copiedSlot, turns
 		r.Missing = append(r.Missing, c.Copy.Missing...)
 	}
 	r.Missing = lists.Unique(r.Missing)
-	r.Takeover = crdt.Takeover{Era: max(copyrules.Epoch(d.epoch).Era(), s.Takeovers[d.slot].Era) + 1, After: d.epoch}
+	r.Takeover = appspec.Takeover{Era: max(copyrules.Epoch(d.epoch).Era(), s.Takeovers[d.slot].Era) + 1, After: d.epoch}
 	if !r.HolderAbsent && !holds {
 		r.Takeover.Node = d.holder
 	} else if len(turns) > 0 {
@@ -201,7 +202,7 @@ func (w World) reportWaiting(r *ReplicaCopies, s *crdt.Spec, d copiedSlot, turns
 
 // reportLoss judges a takeover without the holder. It needs a majority of the voters, and every
 // standby of the record.
-func (w World) reportLoss(r *ReplicaCopies, s *crdt.Spec, d copiedSlot) {
+func (w World) reportLoss(r *ReplicaCopies, s *appspec.Spec, d copiedSlot) {
 	r.Voters, r.UnsyncedSeconds = 1, int(d.partOf(d.holder).UnsyncedSeconds)
 	votes, listed, complete := 0, 0, true
 	for _, p := range d.peers() {
@@ -217,11 +218,11 @@ func (w World) reportLoss(r *ReplicaCopies, s *crdt.Spec, d copiedSlot) {
 	}
 	r.Automatic = 2*votes > r.Voters && listed > 0 && complete
 	// One standby confirms a write, so an absent one may be the only one that has it.
-	r.NeedsAcceptLoss = r.HolderAbsent && (!complete || r.InStep == 0 || s.Replicate == crdt.ReplicateAsync)
+	r.NeedsAcceptLoss = r.HolderAbsent && (!complete || r.InStep == 0 || s.Replicate == appspec.ReplicateAsync)
 	// A holder that is its only voter may have gone on alone behind a partition, unless it is strict.
-	certain := !r.HolderAbsent || r.Automatic && !r.NeedsOwner || s.Replicate == crdt.ReplicateStrict && complete
+	certain := !r.HolderAbsent || r.Automatic && !r.NeedsOwner || s.Replicate == appspec.ReplicateStrict && complete
 	switch {
-	case r.InStep > 0 && certain && s.Replicate == crdt.ReplicateAsync:
+	case r.InStep > 0 && certain && s.Replicate == appspec.ReplicateAsync:
 		r.Loss = LossSeconds
 	case r.InStep > 0 && certain:
 		r.Loss = LossNothing
@@ -236,7 +237,7 @@ func (w World) reportLoss(r *ReplicaCopies, s *crdt.Spec, d copiedSlot) {
 
 const reasonNoCopyLeft = "has no usable copy on any node; load a backup with form restore, or start it empty: form manage update %s --replicate off"
 
-func (w World) copiesText(r ReplicaCopies, s *crdt.Spec, d copiedSlot, turns []stmt.Key) string {
+func (w World) copiesText(r ReplicaCopies, s *appspec.Spec, d copiedSlot, turns []stmt.Key) string {
 	holder, command := w.nodeName(r.Holder), "form takeover "+s.Name
 	if s.Replicas > 1 {
 		command += fmt.Sprintf("/%d", r.Slot)
@@ -312,7 +313,7 @@ func (w World) waitingText(r ReplicaCopies, d copiedSlot) string {
 }
 
 // whyNoTakeover explains why takeoverTurns is empty.
-func (w World) whyNoTakeover(s *crdt.Spec, d copiedSlot) string {
+func (w World) whyNoTakeover(s *appspec.Spec, d copiedSlot) string {
 	var why []string
 	used := w.usageByNode()
 	for _, c := range d.parts {
@@ -338,7 +339,7 @@ const (
 
 // MoveOf reports the progress of s.Moves[slot], and why it failed. The state is empty if the spec has
 // no move for the slot.
-func (w World) MoveOf(s *crdt.Spec, slot int) (state MoveState, failure string) {
+func (w World) MoveOf(s *appspec.Spec, slot int) (state MoveState, failure string) {
 	move, ordered := s.Moves[slot]
 	if !ordered {
 		return "", ""
@@ -363,7 +364,7 @@ func (w World) MoveOf(s *crdt.Spec, slot int) (state MoveState, failure string) 
 }
 
 // MoveRefusal explains why a replica of s cannot be moved on its owner's order. It is empty if it can.
-func MoveRefusal(s *crdt.Spec, hasWrittenData bool) string {
+func MoveRefusal(s *appspec.Spec, hasWrittenData bool) string {
 	switch {
 	case s.HasCopies():
 		return ""
@@ -373,7 +374,7 @@ func MoveRefusal(s *crdt.Spec, hasWrittenData bool) string {
 		return "the data on its disk has no copies"
 	case IsSandbox(s.Labels, s.Env):
 		return "it is a sandbox, and its files have no copies"
-	case s.Phase == crdt.PhaseStopped:
+	case s.Phase == appspec.PhaseStopped:
 		return "it is stopped, and its disks have no copies"
 	}
 	return ""
@@ -381,7 +382,7 @@ func MoveRefusal(s *crdt.Spec, hasWrittenData bool) string {
 
 // awaitedTakeover explains why a copied slot has no holder that may run it. It is empty if it has one.
 // The code is AwaitsCopy if that should pass by itself.
-func (w World) awaitedTakeover(s *crdt.Spec, slot int) cause {
+func (w World) awaitedTakeover(s *appspec.Spec, slot int) cause {
 	if d := w.copiedSlot(s, slot); !d.exists() || w.isGivenUp(s, d) {
 		return cause{}
 	}

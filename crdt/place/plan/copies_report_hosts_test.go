@@ -6,10 +6,11 @@ import (
 	"time"
 
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 )
 
-func withdrawnFor(s *crdt.Spec, n *crdt.Node) []crdt.Vouches {
-	return []crdt.Vouches{{By: s.Owner, List: []crdt.Vouch{{Node: n.Key, Withdrawn: true}}}}
+func withdrawnFor(s *appspec.Spec, n *crdt.Node) []appspec.Vouches {
+	return []appspec.Vouches{{By: s.Owner, List: []appspec.Vouch{{Node: n.Key, Withdrawn: true}}}}
 }
 
 func TestStatusNamesTheWithdrawnVouchOfAHolder(t *testing.T) {
@@ -33,7 +34,7 @@ func TestStatusNamesTheWithdrawnVouchOfAHolder(t *testing.T) {
 func TestStatusNamesTheWithdrawnVouchOfTheOnlyHost(t *testing.T) {
 	c := newCluster(2)
 	c.ship("web", 1, "p")
-	c.change("web", "loses n1", func(s *crdt.Spec) {
+	c.change("web", "loses n1", func(s *appspec.Spec) {
 		s.Operators, s.Vouches = append(s.Operators, s.Owner), withdrawnFor(s, &c.node(1).reg)
 	})
 	c.run(time.Minute)

@@ -5,6 +5,7 @@ import (
 	"slices"
 
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/place"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/internal/lists"
@@ -76,7 +77,7 @@ func targetOf(holder *crdt.Copy) stmt.Key {
 	return stmt.Key{}
 }
 
-func (w World) copiedSlot(s *crdt.Spec, slot int) copiedSlot {
+func (w World) copiedSlot(s *appspec.Spec, slot int) copiedSlot {
 	parts := w.Copies[s.ID]
 	if len(parts) == 0 {
 		return copiedSlot{}
@@ -125,7 +126,7 @@ func (w World) liveHolder(d copiedSlot) (crdt.Claim, bool) {
 
 // parkingRefusal explains why a node could not hold a copied slot now, even without running it. The text
 // follows the node's name, and is empty if the node could.
-func (w World) parkingRefusal(s *crdt.Spec, d copiedSlot, k stmt.Key) string {
+func (w World) parkingRefusal(s *appspec.Spec, d copiedSlot, k stmt.Key) string {
 	switch n := w.nodeRecord(k); {
 	case n == nil:
 		return "is not a node of this network"
@@ -142,7 +143,7 @@ func (w World) parkingRefusal(s *crdt.Spec, d copiedSlot, k stmt.Key) string {
 }
 
 // takeoverRefusal is parkingRefusal for a node that is to run the replica too. used is the node's usage.
-func (w World) takeoverRefusal(s *crdt.Spec, d copiedSlot, k stmt.Key, used crdt.Resources) string {
+func (w World) takeoverRefusal(s *appspec.Spec, d copiedSlot, k stmt.Key, used crdt.Resources) string {
 	if why := w.parkingRefusal(s, d, k); why != "" {
 		return why
 	}
@@ -161,7 +162,7 @@ func (w World) takeoverRefusal(s *crdt.Spec, d copiedSlot, k stmt.Key, used crdt
 }
 
 // takeoverTurns returns the nodes that have a usable copy and could run the replica, in turn.
-func (w World) takeoverTurns(s *crdt.Spec, d copiedSlot, usedBy func(stmt.Key) crdt.Resources) []stmt.Key {
+func (w World) takeoverTurns(s *appspec.Spec, d copiedSlot, usedBy func(stmt.Key) crdt.Resources) []stmt.Key {
 	able := func(n *crdt.Node) bool {
 		return d.partOf(n.Key).Whole && w.takeoverRefusal(s, d, n.Key, usedBy(n.Key)) == ""
 	}
@@ -184,7 +185,7 @@ func (w World) takeoverTurns(s *crdt.Spec, d copiedSlot, usedBy func(stmt.Key) c
 
 // sortTurns puts the nodes of the record first, and those that are draining or have failed last. A node that is not
 // in the record first gets the missing writes from the others.
-func (w World) sortTurns(s *crdt.Spec, d copiedSlot, turns []stmt.Key) {
+func (w World) sortTurns(s *appspec.Spec, d copiedSlot, turns []stmt.Key) {
 	class := func(k stmt.Key) (n int) {
 		if w.nodeRecord(k).Draining || d.partOf(k).FailedAt >= max(s.Generation, 1) {
 			n += 2
@@ -199,7 +200,7 @@ func (w World) sortTurns(s *crdt.Spec, d copiedSlot, turns []stmt.Key) {
 
 // copyMembers returns the nodes that have a part in a slot of s, or are wanted for one. It may repeat a
 // node.
-func (w World) copyMembers(s *crdt.Spec) (out []stmt.Key) {
+func (w World) copyMembers(s *appspec.Spec) (out []stmt.Key) {
 	for _, c := range w.Copies[s.ID] {
 		out = append(out, c.Node)
 		for _, peer := range c.Copy.Peers {

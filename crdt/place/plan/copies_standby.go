@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/place"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/internal/lists"
@@ -30,7 +31,7 @@ func (p *planner) planStandby(r *slotRole, kept bool) bool {
 		r.part.Restarts = holder.Copy.Restarts
 		if mayRun && p.Packs[s.Pack].State == Complete && p.Secrets[s.ID] == "" {
 			r.part.Prepared = s.Generation
-			if holder.Copy.Handover == crdt.HandoverLive && s.Phase != crdt.PhaseStopped {
+			if holder.Copy.Handover == crdt.HandoverLive && s.Phase != appspec.PhaseStopped {
 				r.want.MoveFrom = holder.Node
 			}
 		}
@@ -59,11 +60,11 @@ func (p *planner) planStandby(r *slotRole, kept bool) bool {
 }
 
 // orderFor returns the owner's order that this node takes the slot over, while it is still needed.
-func (p *planner) orderFor(r *slotRole) crdt.Takeover {
+func (p *planner) orderFor(r *slotRole) appspec.Takeover {
 	if order := r.spec.Takeovers[r.Slot.Slot]; order.Node == p.Self && r.data.epoch <= order.After {
 		return order
 	}
-	return crdt.Takeover{}
+	return appspec.Takeover{}
 }
 
 // isTakeoverDue reports whether this node should try to take over a slot whose holder is absent. The
@@ -92,7 +93,7 @@ func (p *planner) isTakeoverDue(r *slotRole, turns []stmt.Key, mayTry bool) bool
 
 // CopyStandbys returns the nodes that keep a copy of a slot's disks, or are to get one. They may have
 // the instance's secrets and the slot's SSH host key. While the holder answers, only it names them.
-func (w World) CopyStandbys(s *crdt.Spec, slot int) []stmt.Key {
+func (w World) CopyStandbys(s *appspec.Spec, slot int) []stmt.Key {
 	d := w.copiedSlot(s, slot)
 	all := peersWith(d.peers(), crdt.WantedStandby|crdt.ListedStandby)
 	if _, live := w.liveHolder(d); !live {
@@ -106,7 +107,7 @@ func (w World) CopyStandbys(s *crdt.Spec, slot int) []stmt.Key {
 }
 
 // allCopyStandbys returns the CopyStandbys of all slots of s, each once.
-func (w World) allCopyStandbys(s *crdt.Spec) []stmt.Key {
+func (w World) allCopyStandbys(s *appspec.Spec) []stmt.Key {
 	if len(w.Copies[s.ID]) == 0 {
 		return nil
 	}
@@ -120,7 +121,7 @@ func (w World) allCopyStandbys(s *crdt.Spec) []stmt.Key {
 
 // planStandbyNeeds keeps all that a standby needs for a takeover, besides its copy. It reports whether
 // this node is a standby of s.
-func (p *planner) planStandbyNeeds(s *crdt.Spec) bool {
+func (p *planner) planStandbyNeeds(s *appspec.Spec) bool {
 	hasCopy := slices.ContainsFunc(p.memberOf[s.ID], func(slot int) bool { return slot < s.Replicas && p.Copies[Slot{s.ID, slot}].HasCopy })
 	if !hasCopy && !slices.Contains(p.World.allCopyStandbys(s), p.Self) || !p.World.MayRun(s, p.Self) {
 		return false
@@ -165,7 +166,7 @@ func MostCopyBytes(in Input, slot Slot) uint64 {
 	return p.self.Total.Disk - min(others, p.self.Total.Disk)
 }
 
-func (p *planner) checkNewCopy(s *crdt.Spec, slot int, from stmt.Key) error {
+func (p *planner) checkNewCopy(s *appspec.Spec, slot int, from stmt.Key) error {
 	d, standbys := p.World.copiedSlot(s, slot), 0
 	for _, c := range d.parts {
 		if c.Copy.HasCopy && c.Node != from && c.Node != p.Self && !p.World.isDead(c.Node) {

@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/place"
 	"github.com/formthefog/formation/crdt/stmt"
 )
@@ -86,7 +87,7 @@ func TestReplicaWithoutAnyCopyIsNoFailureOnceItMayStartEmpty(t *testing.T) {
 	c.forget(2)
 	c.pass(0)
 	c.expectStatus("FAILURE node-silent: replica 0 has no usable copy on any node; load a backup with form restore, or start it empty: form manage update db --replicate off")
-	c.spec.Replicate = crdt.ReplicateOff
+	c.spec.Replicate = appspec.ReplicateOff
 	c.expectStatus("PENDING awaits-copy: 0 of 1 replicas ready: replica 0 starts empty, because no node has a usable copy")
 }
 
@@ -104,9 +105,9 @@ func TestReplicaWaitsWhenAllItsCopiesAreRemoved(t *testing.T) {
 	if len(c.world().StillLeaving(&c.spec)) != 1 {
 		t.Error("a removed host counts as if it had handed over")
 	}
-	c.change(func(s *crdt.Spec) { s.Replicate = crdt.ReplicateOff })
+	c.change(func(s *appspec.Spec) { s.Replicate = appspec.ReplicateOff })
 	c.expect(0, "n4: running")
-	c.change(func(s *crdt.Spec) { s.Replicate = crdt.ReplicateSync })
+	c.change(func(s *appspec.Spec) { s.Replicate = appspec.ReplicateSync })
 	c.pass(0)
 	c.record(db0, 1, 4)
 	c.expect(0, "n4: running hold")
@@ -143,15 +144,15 @@ func TestStandbyIsPreparedAndCountsOnlyDisk(t *testing.T) {
 }
 
 func TestStandbysTakeOverInTurn(t *testing.T) {
-	for _, phase := range []crdt.Phase{crdt.PhaseRunning, crdt.PhaseStopped} {
+	for _, phase := range []appspec.Phase{appspec.PhaseRunning, appspec.PhaseStopped} {
 		t.Run(string(phase), func(t *testing.T) {
 			c := newCopySwarm(t, 4)
 			c.start(2, 3)
-			c.change(func(s *crdt.Spec) { s.Phase = phase })
+			c.change(func(s *appspec.Spec) { s.Phase = phase })
 			c.pass(0)
 			c.kill(1)
 			c.expect(0, "")
-			if phase == crdt.PhaseRunning {
+			if phase == appspec.PhaseRunning {
 				c.expectStatus("PENDING awaits-copy: 0 of 1 replicas ready: replica 0 waits for n2 to take over from n1 with its data")
 			}
 			c.expect(DefaultTakeoverDelay, "n2: hold")
@@ -197,7 +198,7 @@ func TestWhoTriesATakeover(t *testing.T) {
 			c.forget(1)
 			c.forget(3)
 			c.edit(2, func(s *CopyStatus) { s.Whole = false })
-			c.change(func(s *crdt.Spec) { s.Replicate = crdt.ReplicateOff })
+			c.change(func(s *appspec.Spec) { s.Replicate = appspec.ReplicateOff })
 		}, "n2: deleted", "n2: deleted"},
 		{"the only copy is lost", func(c *copySwarm) {
 			c.forget(2)
@@ -206,7 +207,7 @@ func TestWhoTriesATakeover(t *testing.T) {
 			clear(c.hosts[1].vms)
 		}, "n1: unhealthy", "n1: unhealthy"},
 		{"a minority under stop-minority", func(c *copySwarm) {
-			c.spec.Partition, c.spec.Voters = crdt.PartitionStopMinority, c.keys(1, 2, 4)
+			c.spec.Partition, c.spec.Voters = appspec.PartitionStopMinority, c.keys(1, 2, 4)
 			c.kill(1)
 			c.kill(4)
 		}, "", ""},
@@ -233,7 +234,7 @@ func TestTwoNodesNeedTheOwner(t *testing.T) {
 	c.pass(0)
 	c.expectStatus("FAILURE needs-takeover: replica 0 waits for n1; n2 can take over, and would lose any writes since 2026-01-01T00:00:00Z: form takeover db")
 	report, _ := c.world().CopiesOf(&c.spec, 0, 0)
-	c.change(func(s *crdt.Spec) { s.Takeovers = map[int]crdt.Takeover{0: report.Takeover} })
+	c.change(func(s *appspec.Spec) { s.Takeovers = map[int]appspec.Takeover{0: report.Takeover} })
 	c.expect(0, "n2: hold override")
 	c.record(db0, 1<<48, 2)
 	c.expect(0, "n2: running hold standbys=1")
@@ -286,7 +287,7 @@ func TestHolderWithoutItsVotersNeedsTheOwner(t *testing.T) {
 	c.pass(0)
 	c.expectStatus("FAILURE needs-takeover: replica 0 waits for n2 and n3; n1 can go on alone, and would lose any writes that another node has made meanwhile: form takeover db")
 	report, _ := c.world().CopiesOf(&c.spec, 0, 0)
-	c.change(func(s *crdt.Spec) { s.Takeovers = map[int]crdt.Takeover{0: report.Takeover} })
+	c.change(func(s *appspec.Spec) { s.Takeovers = map[int]appspec.Takeover{0: report.Takeover} })
 	c.expect(0, "n1: running hold override standbys=23 voters=123")
 	c.record(db0, 1<<48, 1)
 	c.expect(0, "n1: running hold standbys=23 voters=123")
@@ -301,7 +302,7 @@ func TestReportOfCopies(t *testing.T) {
 		want      string
 	}{
 		{"three copies", []int{2, 3}, func(*copySwarm) {}, true, "2 of 2 standbys in step; the death of n1 would lose nothing but unsynced writes of the last minute"},
-		{"async", []int{2, 3}, func(c *copySwarm) { c.spec.Replicate = crdt.ReplicateAsync }, true, "2 of 2 standbys in step; the death of n1 would lose the writes of the last few seconds, and unsynced writes of the last minute"},
+		{"async", []int{2, 3}, func(c *copySwarm) { c.spec.Replicate = appspec.ReplicateAsync }, true, "2 of 2 standbys in step; the death of n1 would lose the writes of the last few seconds, and unsynced writes of the last minute"},
 		{"alone", nil, func(*copySwarm) {}, false, "0 of 2 standbys in step; the death of n1 would lose all its data"},
 		{"a voter is dead", []int{2, 3}, func(c *copySwarm) { c.kill(3) }, false,
 			"1 of 2 standbys in step; the death of n1 would lose nothing but unsynced writes of the last minute, and a takeover would need the owner: form takeover db"},
@@ -345,7 +346,7 @@ func TestCopiesTurnOnAndOff(t *testing.T) {
 	c.spec.Replicate = ""
 	c.expect(0, "n1: running")
 	plain := RestartToken(&c.spec)
-	c.change(func(s *crdt.Spec) { s.Replicate = crdt.ReplicateSync })
+	c.change(func(s *appspec.Spec) { s.Replicate = appspec.ReplicateSync })
 	c.step(c.key(1), c.hosts[1])
 	if len(c.hosts[1].out.Copies) != 0 {
 		t.Errorf("the copying begins while the VM writes without a log: %s", c)
@@ -353,17 +354,17 @@ func TestCopiesTurnOnAndOff(t *testing.T) {
 	c.expect(0, "n1: launching hold found")
 	c.start(2, 3)
 	copied := RestartToken(&c.spec)
-	c.change(func(s *crdt.Spec) { s.Replicate, s.Copies = crdt.ReplicateAsync, 5 })
+	c.change(func(s *appspec.Spec) { s.Replicate, s.Copies = appspec.ReplicateAsync, 5 })
 	if RestartToken(&c.spec) != copied || copied == plain {
 		t.Error("only turning copies on or off must restart a replica")
 	}
 	c.kill(3)
-	c.change(func(s *crdt.Spec) { s.Replicate = crdt.ReplicateOff })
+	c.change(func(s *appspec.Spec) { s.Replicate = appspec.ReplicateOff })
 	c.expect(0, "n1: running hold off")
 	clear(c.hosts[1].copies)
 	c.expect(0, "n1: running")
 	clear(c.hosts[2].copies)
-	c.change(func(s *crdt.Spec) { s.Replicate = crdt.ReplicateSync })
+	c.change(func(s *appspec.Spec) { s.Replicate = appspec.ReplicateSync })
 	c.expect(0, "n1: launching hold found") // although the dead n3 still publishes its part
 }
 
@@ -384,13 +385,13 @@ func TestPartsEndOnlyWithTheirInstance(t *testing.T) {
 	c := newCopySwarm(t, 2)
 	c.start(2)
 	c.record(db0, 2, 2, 1)
-	c.change(func(s *crdt.Spec) { s.Replicas = 0 })
+	c.change(func(s *appspec.Spec) { s.Replicas = 0 })
 	c.edit(2, func(s *CopyStatus) { s.Holds = false })
 	c.expect(0, "")
 	if used := c.world().Used(c.key(1)); used != (crdt.Resources{}) {
 		t.Errorf("a slot that is scaled away reserves %v", used)
 	}
-	c.change(func(s *crdt.Spec) { s.Replicas = 1 })
+	c.change(func(s *appspec.Spec) { s.Replicas = 1 })
 	c.expect(0, "n2: hold") // although n1 ranks first
 	c.deleted = true
 	c.expect(0, "n1: deleted; n2: deleted")

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/internal/codes"
 )
@@ -113,9 +114,9 @@ func (p *planner) recordReason(d Decision) {
 }
 
 // vacancyDecision explains why this node can claim a slot, from the latest other claim on it.
-func (p *planner) vacancyDecision(s *crdt.Spec, claims []crdt.Claim, slot int) Decision {
+func (p *planner) vacancyDecision(s *appspec.Spec, claims []crdt.Claim, slot int) Decision {
 	d := Decision{Slot: Slot{s.ID, slot}, Change: Started}
-	if s.Partition == crdt.PartitionFence {
+	if s.Partition == appspec.PartitionFence {
 		d.Change = Asked
 	}
 	var latest uint64
@@ -142,7 +143,7 @@ func (p *planner) vacancyDecision(s *crdt.Spec, claims []crdt.Claim, slot int) D
 	return d
 }
 
-func (p *planner) supersededDecision(s *crdt.Spec, c, holder crdt.Claim) Decision {
+func (p *planner) supersededDecision(s *appspec.Spec, c, holder crdt.Claim) Decision {
 	d := Decision{Slot: Slot{c.Instance, c.Slot}, Change: Trimmed, Other: holder.Node}
 	switch {
 	case hasSingleReplica(s) && c.Generation%2 == 0 && holder.Generation%2 == 1: // odd: has the data; see takeback.go
@@ -211,7 +212,7 @@ func (p *planner) decisionBetween(before, after *crdt.Claim) (Decision, bool) {
 }
 
 func (w World) lastSigner(instance string) string {
-	at, known := slices.BinarySearchFunc(w.Instances, instance, func(s crdt.Spec, id string) int { return strings.Compare(s.ID, id) })
+	at, known := slices.BinarySearchFunc(w.Instances, instance, func(s appspec.Spec, id string) int { return strings.Compare(s.ID, id) })
 	if known && w.Instances[at].Expired {
 		return "the end of its lifetime"
 	}

@@ -6,7 +6,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/stmt"
 )
 
@@ -55,11 +55,11 @@ func TestDecisionsHaveReasons(t *testing.T) {
 			"H handed web/0 over to O",
 		}},
 		{"the owner stops, starts, changes and deletes the instance", 1, shipped(1), func(c *cluster) {
-			c.change("web", "stops", func(s *crdt.Spec) { s.Phase = crdt.PhaseStopped })
+			c.change("web", "stops", func(s *appspec.Spec) { s.Phase = appspec.PhaseStopped })
 			c.run(10 * time.Second)
-			c.change("web", "starts", func(s *crdt.Spec) { s.Phase = crdt.PhaseRunning })
+			c.change("web", "starts", func(s *appspec.Spec) { s.Phase = appspec.PhaseRunning })
 			c.run(10 * time.Second)
-			c.change("web", "restarts", func(s *crdt.Spec) { s.Restart++ })
+			c.change("web", "restarts", func(s *appspec.Spec) { s.Restart++ })
 			c.run(10 * time.Second)
 			c.remove("web")
 			c.run(10 * time.Second)
@@ -70,9 +70,9 @@ func TestDecisionsHaveReasons(t *testing.T) {
 			"H gave up web/0: the instance was deleted",
 		}},
 		{"delegates change the instance", 1, shipped(1), func(c *cluster) {
-			c.change("web", "restarts", func(s *crdt.Spec) { s.Restart++; s.ChangedBy = stmt.Key{77} })
+			c.change("web", "restarts", func(s *appspec.Spec) { s.Restart++; s.ChangedBy = stmt.Key{77} })
 			c.run(10 * time.Second)
-			c.change("web", "stops", func(s *crdt.Spec) { s.Phase = crdt.PhaseStopped; s.ChangedBy = stmt.Key{78} })
+			c.change("web", "stops", func(s *appspec.Spec) { s.Phase = appspec.PhaseStopped; s.ChangedBy = stmt.Key{78} })
 			c.run(10 * time.Second)
 		}, []string{
 			"H restarted web/0: its owner's device ci changed it",
@@ -84,7 +84,7 @@ func TestDecisionsHaveReasons(t *testing.T) {
 			c.run(10 * time.Second)
 		}, []string{"H gave up web/0: its owner was taken out of the network"}},
 		{"the owner wants fewer replicas", 1, shipped(1), func(c *cluster) {
-			c.change("web", "scales to 0", func(s *crdt.Spec) { s.Replicas = 0 })
+			c.change("web", "scales to 0", func(s *appspec.Spec) { s.Replicas = 0 })
 			c.run(10 * time.Second)
 		}, []string{"H gave up web/0: scaled down"}},
 	} {
@@ -120,8 +120,8 @@ func TestDecisionsHaveReasons(t *testing.T) {
 func TestDecisionsOfAMinority(t *testing.T) {
 	c := newCluster(3)
 	c.ship("web", 1, "p1")
-	c.change("web", "must not run twice", func(s *crdt.Spec) {
-		s.Partition = crdt.PartitionStopMinority
+	c.change("web", "must not run twice", func(s *appspec.Spec) {
+		s.Partition = appspec.PartitionStopMinority
 		for _, n := range c.nodes {
 			s.Voters = append(s.Voters, n.key)
 		}

@@ -3,13 +3,13 @@ package plan
 import (
 	"slices"
 
-	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/stmt"
 )
 
 // VoterHealth is what this node knows about the voters of an instance.
 type VoterHealth struct {
-	Spec *crdt.Spec
+	Spec *appspec.Spec
 	Dead []stmt.Key // confirmed by this node, in the spec's order
 	Gone []stmt.Key // no longer member nodes, or away for so long that they do not count
 	Full []stmt.Key // under fence: alive, but unable to write their votes to disk
@@ -28,7 +28,7 @@ func (w World) Electorates() []VoterHealth {
 	var out []VoterHealth
 	for i := range w.Instances {
 		s := &w.Instances[i]
-		if !countsVoters(s) || s.Phase == crdt.PhaseStopped {
+		if !countsVoters(s) || s.Phase == appspec.PhaseStopped {
 			continue
 		}
 		e := VoterHealth{Spec: s}
@@ -38,7 +38,7 @@ func (w World) Electorates() []VoterHealth {
 				e.Gone = append(e.Gone, k)
 			case w.isDead(k):
 				e.Dead = append(e.Dead, k)
-			case s.Partition == crdt.PartitionFence && Unwritable(n.Labels):
+			case s.Partition == appspec.PartitionFence && Unwritable(n.Labels):
 				e.Full = append(e.Full, k)
 			}
 		}
@@ -92,7 +92,7 @@ func (w World) CountReplicas() (out ReplicaCounts) {
 	p := planner{Input: Input{World: w}} // for its quotas
 	for i := range w.Instances {
 		s := activeSpec(&w.Instances[i])
-		if s.Phase == crdt.PhaseStopped {
+		if s.Phase == appspec.PhaseStopped {
 			continue
 		}
 		out.Wanted += s.Replicas

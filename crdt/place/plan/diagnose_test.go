@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/stmt"
 )
 
@@ -23,13 +24,13 @@ func TestElectorates(t *testing.T) {
 	for _, k := range key(1, 2, 3, 4, 5) {
 		w.Nodes = append(w.Nodes, crdt.Node{Key: k})
 	}
-	w.Instances = []crdt.Spec{
-		{ID: "all", Partition: crdt.PartitionFence, Voters: key(1, 4, 5)},
-		{ID: "few", Partition: crdt.PartitionStopMinority, Voters: key(4, 9, 2)},
+	w.Instances = []appspec.Spec{
+		{ID: "all", Partition: appspec.PartitionFence, Voters: key(1, 4, 5)},
+		{ID: "few", Partition: appspec.PartitionStopMinority, Voters: key(4, 9, 2)},
 		{ID: "keep", Voters: key(2, 3, 9)},
-		{ID: "most", Partition: crdt.PartitionFence, Voters: key(1, 4, 3)},
-		{ID: "none", Partition: crdt.PartitionFence},
-		{ID: "stopped", Partition: crdt.PartitionFence, Voters: key(9), Phase: crdt.PhaseStopped},
+		{ID: "most", Partition: appspec.PartitionFence, Voters: key(1, 4, 3)},
+		{ID: "none", Partition: appspec.PartitionFence},
+		{ID: "stopped", Partition: appspec.PartitionFence, Voters: key(9), Phase: appspec.PhaseStopped},
 	}
 	var got []string
 	for _, e := range w.Electorates() {
@@ -54,11 +55,11 @@ func TestOverruns(t *testing.T) {
 		Quota:  func(k stmt.Key) (stmt.Quota, bool) { q, ok := quotas[k]; return q, ok },
 		Claims: map[string][]crdt.Claim{"a": {{Node: stmt.Key{7}, Instance: "a", Slot: 2}}},
 	}
-	for _, s := range []crdt.Spec{
+	for _, s := range []appspec.Spec{
 		{ID: "a", Owner: stmt.Key{2}, Replicas: 2}, {ID: "b", Owner: stmt.Key{1}, Replicas: 5}, {ID: "c", Owner: stmt.Key{2}, Replicas: 4},
 		{ID: "d", Owner: stmt.Key{3}, Replicas: 5}, {ID: "e", Owner: stmt.Key{4}, Replicas: 50},
 	} {
-		s.Phase = crdt.PhaseRunning
+		s.Phase = appspec.PhaseRunning
 		w.Instances = append(w.Instances, s)
 	}
 	want := []Overrun{

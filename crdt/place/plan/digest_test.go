@@ -10,6 +10,7 @@ import (
 	"pgregory.net/rapid"
 
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/stmt"
 )
 
@@ -26,7 +27,7 @@ func changeWorld(t *rapid.T, w *World) {
 		w.Claims[s.ID] = slices.Clone(w.Claims[s.ID])
 		change(&w.Claims[s.ID][rapid.IntRange(0, len(w.Claims[s.ID])-1).Draw(t, "claim")])
 	}
-	respec := func(change func(s *crdt.Spec)) {
+	respec := func(change func(s *appspec.Spec)) {
 		w.Instances = slices.Clone(w.Instances)
 		w.Claims[s.ID] = slices.Clone(w.Claims[s.ID])
 		w.Instances[i].Generation++
@@ -51,11 +52,11 @@ func changeWorld(t *rapid.T, w *World) {
 		id := rapid.SampledFrom([]string{s.ID, "zzz"}).Draw(t, "of")
 		w.Claims[id] = append(slices.Clone(w.Claims[id]), crdt.Claim{Node: k, Instance: id, Generation: 1, Phase: crdt.ClaimRunning, Slot: 1})
 	case 5:
-		respec(func(s *crdt.Spec) { s.VCPU = rapid.IntRange(1, 64).Draw(t, "vcpu") })
+		respec(func(s *appspec.Spec) { s.VCPU = rapid.IntRange(1, 64).Draw(t, "vcpu") })
 	case 6:
-		respec(func(s *crdt.Spec) { s.Replicas = rapid.IntRange(0, 4).Draw(t, "replicas") })
+		respec(func(s *appspec.Spec) { s.Replicas = rapid.IntRange(0, 4).Draw(t, "replicas") })
 	case 7:
-		respec(func(s *crdt.Spec) { s.MemoryBytes = 200 << 30 })
+		respec(func(s *appspec.Spec) { s.MemoryBytes = 200 << 30 })
 	case 8: // an instance is deleted
 		if len(w.Instances) > 1 {
 			w.Instances = slices.Delete(slices.Clone(w.Instances), i, i+1)
@@ -80,7 +81,7 @@ func changeWorld(t *rapid.T, w *World) {
 		})
 	case 14:
 		w.Members[0]++
-		w.MayRun = func(_ *crdt.Spec, node stmt.Key) bool { return node != k }
+		w.MayRun = func(_ *appspec.Spec, node stmt.Key) bool { return node != k }
 	case 15:
 		most := rapid.IntRange(1, 40).Draw(t, "quota")
 		w.Members[1]++

@@ -4,6 +4,7 @@ import (
 	"slices"
 
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/stmt"
 )
 
@@ -15,7 +16,7 @@ func (p *planner) nextHandovers() map[stmt.Key]Slot {
 		return nil
 	}
 	served := map[stmt.Key][]crdt.Claim{}
-	specs := map[string]*crdt.Spec{}
+	specs := map[string]*appspec.Spec{}
 	for i := range p.World.Nodes {
 		if n := &p.World.Nodes[i]; n.Draining && !p.World.isDead(n.Key) {
 			served[n.Key] = nil
@@ -48,7 +49,7 @@ func (p *planner) nextHandovers() map[stmt.Key]Slot {
 
 // canHandOver reports whether another node is starting a slot of a draining node, or could claim
 // it.
-func (p *planner) canHandOver(s *crdt.Spec, slot int) bool {
+func (p *planner) canHandOver(s *appspec.Spec, slot int) bool {
 	claims := p.World.Claims[s.ID]
 	if h := p.World.slotHolders(s, claims, slot); len(h) > 0 {
 		return !h[0].Ready && h[0].Phase != crdt.ClaimUnhealthy
@@ -58,7 +59,7 @@ func (p *planner) canHandOver(s *crdt.Spec, slot int) bool {
 
 // awaitsEarlierHandover reports whether a vacant slot is served by a draining node that must hand
 // over another slot first.
-func (p *planner) awaitsEarlierHandover(s *crdt.Spec, claims []crdt.Claim, slot int) bool {
+func (p *planner) awaitsEarlierHandover(s *appspec.Spec, claims []crdt.Claim, slot int) bool {
 	return slices.ContainsFunc(claims, func(c crdt.Claim) bool {
 		next, drains := p.handovers[c.Node]
 		return drains && c.Slot == slot && c.Ready && next != (Slot{s.ID, slot})

@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/place"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/internal/codes"
@@ -49,7 +50,7 @@ type Budget struct {
 }
 
 // Explain tells why each slot of s is where it is, and what happens next according to in.Timers.
-func Explain(in Input, s *crdt.Spec) Explanation {
+func Explain(in Input, s *appspec.Spec) Explanation {
 	s = activeSpec(s)
 	p := newPlanner(in)
 	out := Explanation{Now: p.Now, Nodes: p.World.assessNodes(s), Budget: Budget{Moves: len(p.out.Timers.Moves), Window: p.Hysteresis}}
@@ -89,7 +90,7 @@ func (e *SlotWhy) addLine(format string, args ...any) {
 	e.Why = append(e.Why, fmt.Sprintf(format, args...))
 }
 
-func (p *planner) explainHeld(e *SlotWhy, s *crdt.Spec, claims, holders []crdt.Claim) {
+func (p *planner) explainHeld(e *SlotWhy, s *appspec.Spec, claims, holders []crdt.Claim) {
 	holder := holders[0]
 	e.Keeper = holder.Node
 	e.addLine("%s has claimed it, generation %d", p.World.nodeName(holder.Node), holder.Generation)
@@ -122,7 +123,7 @@ func (p *planner) explainHeld(e *SlotWhy, s *crdt.Spec, claims, holders []crdt.C
 	}
 }
 
-func (p *planner) explainVacant(e *SlotWhy, s *crdt.Spec, claims []crdt.Claim, turns []stmt.Key) {
+func (p *planner) explainVacant(e *SlotWhy, s *appspec.Spec, claims []crdt.Claim, turns []stmt.Key) {
 	for _, c := range claims {
 		switch {
 		case c.Slot != e.Slot:
@@ -142,7 +143,7 @@ func (p *planner) explainVacant(e *SlotWhy, s *crdt.Spec, claims []crdt.Claim, t
 	case unsupportedReason(s) != "":
 		e.addLine("no node may run it: %s", unsupportedReason(s))
 	case p.isCopied(s, e.Slot): // Explain adds the state of the takeover
-	case s.Phase == crdt.PhaseStopped:
+	case s.Phase == appspec.PhaseStopped:
 		if s.Expired {
 			e.addLine("its lifetime has ended")
 		} else {
@@ -169,7 +170,7 @@ func (p *planner) explainVacant(e *SlotWhy, s *crdt.Spec, claims []crdt.Claim, t
 
 const maxExplainedTurns = 3
 
-func (p *planner) explainTurns(e *SlotWhy, s *crdt.Spec, claims []crdt.Claim, turns []stmt.Key) {
+func (p *planner) explainTurns(e *SlotWhy, s *appspec.Spec, claims []crdt.Claim, turns []stmt.Key) {
 	start, delay, perRank := p.takeoverSchedule(s, claims, e.Slot)
 	for i, k := range turns {
 		due := start + delay + time.Duration(i)*perRank
@@ -200,7 +201,7 @@ func (p *planner) timeSince(at time.Duration) time.Duration {
 
 // assessNodes tells for every node, in key order, whether it may run s. It does not check the free
 // capacity of nodes that already run s.
-func (w World) assessNodes(s *crdt.Spec) []Judged {
+func (w World) assessNodes(s *appspec.Spec) []Judged {
 	used := w.usageByNode()
 	runs := map[stmt.Key]bool{}
 	for _, c := range w.Claims[s.ID] {

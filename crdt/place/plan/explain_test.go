@@ -6,7 +6,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/place"
 	"github.com/formthefog/formation/crdt/stmt"
 )
@@ -92,10 +92,10 @@ func TestExplain(t *testing.T) {
 			c.run(10 * time.Second)
 			out := c.explain(1, "wiki")
 			c.quota = nil
-			c.change("wiki", "wants the moon", func(s *crdt.Spec) { s.Region = "moon" })
+			c.change("wiki", "wants the moon", func(s *appspec.Spec) { s.Region = "moon" })
 			c.run(time.Second)
 			out += c.explain(1, "wiki")
-			c.change("wiki", "stops", func(s *crdt.Spec) { s.Region, s.Phase = "", crdt.PhaseStopped })
+			c.change("wiki", "stops", func(s *appspec.Spec) { s.Region, s.Phase = "", appspec.PhaseStopped })
 			c.run(2 * time.Second)
 			return out + c.explain(1, "wiki")
 		}},

@@ -2,6 +2,7 @@ package plan
 
 import (
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/internal/codes"
 	"github.com/formthefog/formation/internal/lists"
@@ -27,8 +28,8 @@ type LeaseStatus struct {
 
 // activeSpec returns s with Replicas set to the number of replicas that run. Under fence only one
 // runs. The others are standbys, which keep the pack and have no claim.
-func activeSpec(s *crdt.Spec) *crdt.Spec {
-	if s.Partition != crdt.PartitionFence || s.Replicas <= 1 {
+func activeSpec(s *appspec.Spec) *appspec.Spec {
+	if s.Partition != appspec.PartitionFence || s.Replicas <= 1 {
 		return s
 	}
 	one := *s
@@ -37,7 +38,7 @@ func activeSpec(s *crdt.Spec) *crdt.Spec {
 }
 
 // requestLease adds the lease of s to those that this node requests or renews.
-func (p *planner) requestLease(s *crdt.Spec, c crdt.Claim) {
+func (p *planner) requestLease(s *appspec.Spec, c crdt.Claim) {
 	if n := len(p.out.Leases); n > 0 && p.out.Leases[n-1].Instance == s.ID {
 		return
 	}
@@ -47,7 +48,7 @@ func (p *planner) requestLease(s *crdt.Spec, c crdt.Claim) {
 // awaitLease keeps a VM from starting until the lease is held. It also stops a VM that its shim
 // does not fence, because it was started under another contract. It reports whether the claim needs
 // no further planning.
-func (p *planner) awaitLease(s *crdt.Spec, c crdt.Claim, vm VMStatus, exists bool) bool {
+func (p *planner) awaitLease(s *appspec.Spec, c crdt.Claim, vm VMStatus, exists bool) bool {
 	lease := p.Leases[s.ID]
 	up := exists && vm.Phase != VMStopped
 	if !up {
@@ -68,13 +69,13 @@ func (p *planner) awaitLease(s *crdt.Spec, c crdt.Claim, vm VMStatus, exists boo
 
 // needsOnlyLease reports whether the holder of a fenced instance has everything but the lease,
 // which this node must then release.
-func needsOnlyLease(s *crdt.Spec, holder crdt.Claim) bool {
-	return s.Partition == crdt.PartitionFence && holder.Phase != crdt.ClaimClaimed && holder.Phase != crdt.ClaimFetching
+func needsOnlyLease(s *appspec.Spec, holder crdt.Claim) bool {
+	return s.Partition == appspec.PartitionFence && holder.Phase != crdt.ClaimClaimed && holder.Phase != crdt.ClaimFetching
 }
 
 // raiseGeneration raises the generation of c above the later claims of absent nodes, if those keep
 // c from getting the lease. Voters grant a lease only to the latest claim that they know.
-func (p *planner) raiseGeneration(s *crdt.Spec, claims []crdt.Claim, c *crdt.Claim) {
+func (p *planner) raiseGeneration(s *appspec.Spec, claims []crdt.Claim, c *crdt.Claim) {
 	if !p.Leases[s.ID].Outdated {
 		return
 	}

@@ -10,6 +10,7 @@ import (
 	"pgregory.net/rapid"
 
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/lease"
 	"github.com/formthefog/formation/crdt/stmt"
 )
@@ -121,7 +122,7 @@ func (c *cluster) fencedRun(d time.Duration) {
 			}
 		}
 		c.run(c.tick)
-		if s, ok := c.specs["web"]; ok && s.Partition == crdt.PartitionFence {
+		if s, ok := c.specs["web"]; ok && s.Partition == appspec.PartitionFence {
 			if out := c.executing("web"); len(out) > 1 {
 				c.violate("web executes on n%v at once", out)
 			}
@@ -146,7 +147,7 @@ func (c *cluster) awaitSuccessor(id string, former int) int {
 // so its generation is even, as for a node without data. The former host, which was away all that
 // time, must not take the replica back.
 func TestServingNodeKeepsReplicaAcrossUpgrade(t *testing.T) {
-	for _, contract := range []string{crdt.PartitionFence, crdt.PartitionStopMinority} {
+	for _, contract := range []string{appspec.PartitionFence, appspec.PartitionStopMinority} {
 		w, s := world3()
 		s.Replicas, s.Partition, s.Voters = 1, contract, []stmt.Key{{1}, {2}, {3}}
 		w.Seen = map[stmt.Key]bool{{1}: true, {2}: true, {3}: true}
@@ -174,7 +175,7 @@ func TestServingNodeKeepsReplicaAcrossUpgrade(t *testing.T) {
 
 func TestFence(t *testing.T) {
 	ship := func(c *cluster) int {
-		c.shipWithContract(crdt.PartitionFence, "web", 2, 1, 2, 3)
+		c.shipWithContract(appspec.PartitionFence, "web", 2, 1, 2, 3)
 		c.fencedRun(15 * time.Second)
 		h := c.holder("web", 0)
 		if h == 0 {
@@ -286,7 +287,7 @@ func TestFence(t *testing.T) {
 			if out := c.executing("web"); len(out) != 0 {
 				c.violate("n%v execute it without a majority", out)
 			}
-			c.change("web", "signs new voters", func(s *crdt.Spec) { s.Voters, s.Term = []stmt.Key{c.node(holder).key}, s.Term+1 })
+			c.change("web", "signs new voters", func(s *appspec.Spec) { s.Voters, s.Term = []stmt.Key{c.node(holder).key}, s.Term+1 })
 			c.fencedRun(40 * time.Second)
 			if out := c.executing("web"); len(out) != 1 {
 				c.violate("n%v execute it by the new voters", out)
@@ -295,8 +296,8 @@ func TestFence(t *testing.T) {
 		{"keep-becomes-fence", 3, func(c *cluster) {
 			c.ship("web", 1, "p1")
 			c.run(10 * time.Second)
-			c.change("web", "fences it", func(s *crdt.Spec) {
-				s.Partition, s.Term = crdt.PartitionFence, 1
+			c.change("web", "fences it", func(s *appspec.Spec) {
+				s.Partition, s.Term = appspec.PartitionFence, 1
 				for _, n := range c.nodes {
 					s.Voters = append(s.Voters, n.key)
 				}
@@ -314,7 +315,7 @@ func TestFencedAnyHistory(t *testing.T) {
 		c := newCluster(n)
 		c.tick = 500 * time.Millisecond
 		some := func() int { return rapid.IntRange(1, n).Draw(t, "node") }
-		c.shipWithContract(crdt.PartitionFence, "web", 2, 1, 2, 3)
+		c.shipWithContract(appspec.PartitionFence, "web", 2, 1, 2, 3)
 		t.Repeat(map[string]func(*rapid.T){
 			"kill":  func(t *rapid.T) { c.kill(some(), rapid.Bool().Draw(t, "vms")) },
 			"start": func(t *rapid.T) { c.start(some()) },
@@ -322,16 +323,16 @@ func TestFencedAnyHistory(t *testing.T) {
 			"heal":  func(t *rapid.T) { c.heal() },
 			"drain": func(t *rapid.T) { x := c.node(some()); x.reg.Draining = !x.reg.Draining },
 			"change": func(t *rapid.T) {
-				c.change("web", "changes", func(s *crdt.Spec) {
+				c.change("web", "changes", func(s *appspec.Spec) {
 					switch rapid.IntRange(0, 3).Draw(t, "what") {
 					case 0:
 						s.Restart++
 					case 1:
 						s.Pack = rapid.SampledFrom([]string{"p1", "p2"}).Draw(t, "pack")
 					case 2:
-						s.Phase = crdt.PhaseStopped
+						s.Phase = appspec.PhaseStopped
 					case 3:
-						s.Phase = crdt.PhaseRunning
+						s.Phase = appspec.PhaseRunning
 					}
 				})
 			},

@@ -2,6 +2,7 @@ package plan
 
 import (
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/internal/codes"
 )
 
@@ -10,11 +11,11 @@ import (
 // VM has stopped, and the guest has looked once more. If the disk has data by then, the slot returns to it.
 
 // hasOnlyItsDisk reports whether a slot has no other place for data than the disk of its VM.
-func hasOnlyItsDisk(s *crdt.Spec) bool { return !KeepsData(s.Labels, s.Env) && !s.HasCopies() }
+func hasOnlyItsDisk(s *appspec.Spec) bool { return !KeepsData(s.Labels, s.Env) && !s.HasCopies() }
 
 // takeBackForFirstData raises the generation of c above the holder's, if only the VM of c has data. It reports whether it
 // did. Data that is merely assumed does not count, or a guest that never gives a last word could never move.
-func (p *planner) takeBackForFirstData(s *crdt.Spec, c *crdt.Claim, holder crdt.Claim) bool {
+func (p *planner) takeBackForFirstData(s *appspec.Spec, c *crdt.Claim, holder crdt.Claim) bool {
 	vm := p.VMs[VMID(c.Instance, c.Slot)]
 	hasData := vm.Written == codes.WrittenData && !vm.IsWrittenAssumed && vm.Incarnation == Incarnation(s, s.Pack)
 	isHolderEmpty := isKnownToLackData(holder) || holder.Written == "" && !holder.Ready
@@ -34,7 +35,7 @@ func (p *planner) takeBackForFirstData(s *crdt.Spec, c *crdt.Claim, holder crdt.
 }
 
 // awaitLastWord stops the VM of a claim that was just released, and keeps its disk in place until it has stopped.
-func (p *planner) awaitLastWord(s *crdt.Spec, c crdt.Claim) {
+func (p *planner) awaitLastWord(s *appspec.Spec, c crdt.Claim) {
 	vm := p.VMs[VMID(c.Instance, c.Slot)]
 	if hasOnlyItsDisk(s) && vm.Written != "" && vm.Written != codes.WrittenData && vm.Phase != VMStopped && vm.Phase != VMFailed {
 		p.keep[c.Pack] = true
@@ -43,7 +44,7 @@ func (p *planner) awaitLastWord(s *crdt.Spec, c crdt.Claim) {
 }
 
 // mayTakeBack reports whether another node than the holder's still stops the slot's VM, whose disk may turn out to have data.
-func (w World) mayTakeBack(s *crdt.Spec, claims []crdt.Claim, holder crdt.Claim) bool {
+func (w World) mayTakeBack(s *appspec.Spec, claims []crdt.Claim, holder crdt.Claim) bool {
 	for _, c := range claims {
 		if c.Slot == holder.Slot && c.Node != holder.Node && c.Phase == crdt.ClaimDraining && !w.isDead(c.Node) {
 			return hasOnlyItsDisk(s)

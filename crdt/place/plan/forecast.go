@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/internal/codes"
 )
@@ -163,7 +164,7 @@ func (w *World) recount() {
 }
 
 // isDisplaced reports whether a slot depends on the node of c. A dead node keeps its claims after a takeover.
-func (w World) isDisplaced(s *crdt.Spec, c crdt.Claim) bool {
+func (w World) isDisplaced(s *appspec.Spec, c crdt.Claim) bool {
 	if c.Slot >= s.Replicas || c.Phase == crdt.ClaimFailed || c.Phase == crdt.ClaimDraining {
 		return false
 	}
@@ -175,7 +176,7 @@ func (w World) isDisplaced(s *crdt.Spec, c crdt.Claim) bool {
 
 // displacement is a replica on the dying node.
 type displacement struct {
-	instance *crdt.Spec
+	instance *appspec.Spec
 	slot     int
 	pending  bool // other nodes would try to take it over
 	out      ReplicaForecast
@@ -224,11 +225,11 @@ func (d displacement) conclude(after World, dead stmt.Key) ReplicaForecast {
 		} else if out.Obstacle, out.Why = NoRoom, after.whyNoTakeover(s, data); out.Loss == LossEverything {
 			out.Obstacle = OnlyCopy
 		}
-	case s.Phase != crdt.PhaseStopped:
+	case s.Phase != appspec.PhaseStopped:
 		p := planner{Input: Input{World: after}}
 		out.Obstacle, out.Why = NoRoom, cmp.Or(p.excessOf(s, d.slot).why, after.shortageReason(s, "no other node").text)
 	}
-	if s.Phase == crdt.PhaseStopped {
+	if s.Phase == appspec.PhaseStopped {
 		out.Verdict, out.Obstacle, out.Why = StaysOff, "", ""
 	} else if out.Verdict == Restarts && out.LacksSecrets {
 		out.Verdict, out.Obstacle, out.Why = Waits, NoSecrets, after.nodeName(out.To)+" would claim it, but no other node has its secrets"
@@ -286,7 +287,7 @@ func (w World) findRootKeyNodes() []stmt.Key {
 
 // losesSecrets reports whether s has a secret that no node would have without the dying one. No node can read the
 // secrets of a confidential instance anyway.
-func (w World) losesSecrets(s *crdt.Spec, dying stmt.Key) bool {
+func (w World) losesSecrets(s *appspec.Spec, dying stmt.Key) bool {
 	if w.Secrets == nil || s.IsConfidential() {
 		return false
 	}
@@ -300,7 +301,7 @@ func (w World) losesSecrets(s *crdt.Spec, dying stmt.Key) bool {
 	survives := func(k stmt.Key) bool { return k != dying && answers(k) }
 	return slices.ContainsFunc(w.Secrets(s.ID), func(secret crdt.Secret) bool {
 		sources := slices.Concat(hosts, secret.To)
-		if secret.Name == crdt.BackupsSecret || slices.ContainsFunc(sources, survives) { // guests start without the former
+		if secret.Name == appspec.BackupsSecret || slices.ContainsFunc(sources, survives) { // guests start without the former
 			return false
 		}
 		// Standbys fetch the secrets in advance, but publish nothing about that.

@@ -5,6 +5,7 @@ import (
 	"time"
 
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/stmt"
 )
 
@@ -115,7 +116,7 @@ func (p *planner) rehearseClaim(d *displacement) (crdt.Claim, bool) {
 
 // claimAsHolder returns this node's claim after its takeover of a copied slot. The former holder stays a voter, and
 // is expected back as a standby.
-func (p *planner) claimAsHolder(s *crdt.Spec, d copiedSlot) crdt.Claim {
+func (p *planner) claimAsHolder(s *appspec.Spec, d copiedSlot) crdt.Claim {
 	c, part := p.newClaim(s, p.World.Claims[s.ID], d.slot), *d.partOf(p.Self)
 	part.Epoch, part.Holder, part.Holds = d.epoch+1, p.Self, true
 	part.Peers = slices.DeleteFunc(slices.Clone(d.peers()), func(o crdt.CopyPeer) bool { return o.Node == p.Self || o.Node == d.holder })
@@ -125,7 +126,7 @@ func (p *planner) claimAsHolder(s *crdt.Spec, d copiedSlot) crdt.Claim {
 }
 
 // rehearseOrder lets a node take a slot over on the owner's order, which makes it the only voter.
-func (w *World) rehearseOrder(s *crdt.Spec, slot int, to stmt.Key) {
+func (w *World) rehearseOrder(s *appspec.Spec, slot int, to stmt.Key) {
 	c := newPlanner(w.inputOf(to, diedAt)).claimAsHolder(s, w.copiedSlot(s, slot))
 	for i := range c.Copy.Peers {
 		c.Copy.Peers[i].Roles &^= crdt.WantedVoter | crdt.ListedVoter
@@ -148,11 +149,11 @@ func (w *World) publish(c crdt.Claim) {
 }
 
 // rehearseNewCopy lets the holder of a slot choose its standbys, now and after ReplaceAfter.
-func (w *World) rehearseNewCopy(s *crdt.Spec, slot int) CopyForecast {
+func (w *World) rehearseNewCopy(s *appspec.Spec, slot int) CopyForecast {
 	d := w.copiedSlot(s, slot)
 	r, _ := w.CopiesOf(s, slot, 0)
 	out := CopyForecast{
-		Instance: s.ID, Slot: slot, Holder: d.holder, InStep: r.InStep, Wanted: r.Wanted, WritesWait: r.InStep == 0 && s.Replicate == crdt.ReplicateStrict,
+		Instance: s.ID, Slot: slot, Holder: d.holder, InStep: r.InStep, Wanted: r.Wanted, WritesWait: r.InStep == 0 && s.Replicate == appspec.ReplicateStrict,
 	}
 	if w.isAbsent(d.holder) {
 		out.HolderAbsent, out.IsLast, out.Automatic, out.WritesWait = true, r.Loss == LossEverything, r.Automatic, false

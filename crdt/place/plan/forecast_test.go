@@ -9,6 +9,7 @@ import (
 	"pgregory.net/rapid"
 
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/internal/testing/testtier"
 )
@@ -67,7 +68,7 @@ func drawCrowdedCluster(t *rapid.T) *cluster {
 	for i := range rapid.IntRange(5, 10).Draw(t, "apps") {
 		id := fmt.Sprint("app", i)
 		c.ship(id, rapid.IntRange(1, 2).Draw(t, "replicas"), "A")
-		c.change(id, "configures", func(s *crdt.Spec) {
+		c.change(id, "configures", func(s *appspec.Spec) {
 			s.MemoryBytes = uint64(rapid.IntRange(1, 3).Draw(t, "size")) << 29
 			switch rapid.IntRange(0, 7).Draw(t, "kind") {
 			case 3:
@@ -75,14 +76,14 @@ func drawCrowdedCluster(t *rapid.T) *cluster {
 			case 4:
 				s.Operators = []stmt.Key{{2}, {3}}
 			case 5:
-				s.Partition, s.Voters = crdt.PartitionStopMinority, []stmt.Key{{1}, {2}, {3}}
+				s.Partition, s.Voters = appspec.PartitionStopMinority, []stmt.Key{{1}, {2}, {3}}
 			case 6:
-				s.Partition, s.Voters = crdt.PartitionStopMinority, []stmt.Key{{1}, {2}}
+				s.Partition, s.Voters = appspec.PartitionStopMinority, []stmt.Key{{1}, {2}}
 			}
 		})
 	}
 	c.run(20 * time.Second)
-	c.change("app0", "stops", func(s *crdt.Spec) { s.Phase = crdt.PhaseStopped })
+	c.change("app0", "stops", func(s *appspec.Spec) { s.Phase = appspec.PhaseStopped })
 	return c
 }
 
@@ -97,7 +98,7 @@ func TestForecastOfSecrets(t *testing.T) {
 		{"a spare has them", 3, 1, false, "TOKEN", "restarts  false"},
 		{"another replica has them", 3, 2, false, "TOKEN", "restarts  false"},
 		{"the other replica has just died", 4, 2, true, "TOKEN", "waits no-secrets true"},
-		{"guests need no settings of backups", 4, 2, true, crdt.BackupsSecret, "restarts  false"},
+		{"guests need no settings of backups", 4, 2, true, appspec.BackupsSecret, "restarts  false"},
 		{"the only node", 1, 1, false, "TOKEN", "waits no-node true"},
 	} {
 		c := newCluster(test.nodes)
@@ -136,7 +137,7 @@ func TestForecastOfCopies(t *testing.T) {
 			"restarts on n2, with data, loses nothing; 3 in step, automatic, new copy on n0, at once false, writes wait false; 4 of 5 voters, majority true"},
 		{"the holder of two", 2, []int{2}, nil, 1, "needs-owner on n2, with data, loses nothing; " + noneLeft},
 		{"the only copy", 1, nil, nil, 1, "waits only-copy, loses everything"},
-		{"an asynchronous holder", 3, []int{2, 3}, func(c *copySwarm) { c.spec.Replicate = crdt.ReplicateAsync }, 1, "restarts on n2, with data, loses last-seconds; " + oneLeft},
+		{"an asynchronous holder", 3, []int{2, 3}, func(c *copySwarm) { c.spec.Replicate = appspec.ReplicateAsync }, 1, "restarts on n2, with data, loses last-seconds; " + oneLeft},
 		{"a small standby", 3, []int{2, 3}, func(c *copySwarm) { c.node(2).Total.Memory = 1 << 20 }, 1, "restarts on n3, with data, loses nothing; " + oneLeft},
 		{"no standby with room", 2, []int{2}, func(c *copySwarm) { c.node(2).Total.Memory = 1 << 20 }, 1, "waits no-node, loses nothing"},
 		{"the holder after a standby", 3, []int{2, 3}, func(c *copySwarm) { c.kill(3) }, 1, "needs-owner on n2, with data, loses since, must accept loss; " + noneLeft},
@@ -146,7 +147,7 @@ func TestForecastOfCopies(t *testing.T) {
 			"0 in step, no holder, the last true, new copy on n0, at once false, writes wait false"},
 		{"a standby of a dead holder", 3, []int{2, 3}, func(c *copySwarm) { c.kill(1) }, 2,
 			"1 in step, no holder, the last false, new copy on n0, at once false, writes wait false; 1 of 3 voters, majority false"},
-		{"the last strict standby", 4, []int{2, 3}, func(c *copySwarm) { c.spec.Replicate = crdt.ReplicateStrict; c.kill(3) }, 2,
+		{"the last strict standby", 4, []int{2, 3}, func(c *copySwarm) { c.spec.Replicate = appspec.ReplicateStrict; c.kill(3) }, 2,
 			"0 in step, new copy on n4, at once true, writes wait true; 1 of 3 voters, majority false"},
 	} {
 		c := newCopySwarm(t, test.nodes)

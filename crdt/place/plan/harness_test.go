@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/place"
 	"github.com/formthefog/formation/crdt/stmt"
 )
@@ -21,7 +22,7 @@ type cluster struct {
 	tick  time.Duration
 	steps int
 	nodes []*simNode
-	specs map[string]crdt.Spec
+	specs map[string]appspec.Spec
 	sizes map[string]map[uint64]crdt.Resources // of instances, by generation
 	log   strings.Builder
 	bad   []string          // violated safety invariants
@@ -63,7 +64,7 @@ type simNode struct {
 	packs    map[string]time.Duration // complete from then on
 	timers   Timers
 	accepted func(stmt.Key) bool
-	refuses  func(*crdt.Spec) (string, bool)
+	refuses  func(*appspec.Spec) (string, bool)
 	volumes  map[string]bool // VMs that have written to volumes here
 }
 
@@ -83,7 +84,7 @@ type simVM struct {
 }
 
 func newCluster(n int) *cluster {
-	c := &cluster{tick: 250 * time.Millisecond, specs: map[string]crdt.Spec{}, sizes: map[string]map[uint64]crdt.Resources{}, fails: map[string]bool{}, hangs: map[int]bool{}, noted: map[string]string{}}
+	c := &cluster{tick: 250 * time.Millisecond, specs: map[string]appspec.Spec{}, sizes: map[string]map[uint64]crdt.Resources{}, fails: map[string]bool{}, hangs: map[int]bool{}, noted: map[string]string{}}
 	for i := range n {
 		c.add(i + 1)
 	}
@@ -120,13 +121,13 @@ func (c *cluster) logf(format string, args ...any) {
 
 func (c *cluster) ship(id string, replicas int, pack string) {
 	s := c.specs[id]
-	s.ID, s.Name, s.Replicas, s.Pack, s.Phase = id, id, replicas, pack, crdt.PhaseRunning
+	s.ID, s.Name, s.Replicas, s.Pack, s.Phase = id, id, replicas, pack, appspec.PhaseRunning
 	s.VCPU, s.MemoryBytes, s.DiskBytes, s.Owner = 1, 512<<20, 5<<30, stmt.Key{99}
 	c.sign(s)
 	c.logf("owner ships %s: %d × %s", id, replicas, pack)
 }
 
-func (c *cluster) change(id, what string, f func(*crdt.Spec)) {
+func (c *cluster) change(id, what string, f func(*appspec.Spec)) {
 	s, ok := c.specs[id]
 	if !ok {
 		return
@@ -137,7 +138,7 @@ func (c *cluster) change(id, what string, f func(*crdt.Spec)) {
 }
 
 // sign publishes a spec to all nodes as the next generation.
-func (c *cluster) sign(s crdt.Spec) {
+func (c *cluster) sign(s appspec.Spec) {
 	s.Generation++
 	c.specs[s.ID] = s
 	if c.sizes[s.ID] == nil {
@@ -232,7 +233,7 @@ func (c *cluster) spread() {
 
 func (c *cluster) world(n *simNode) World {
 	w := World{Claims: map[string][]crdt.Claim{}, Dead: map[stmt.Key]time.Duration{}, Seen: map[stmt.Key]bool{n.key: true}}
-	w.MayRun = func(s *crdt.Spec, k stmt.Key) bool {
+	w.MayRun = func(s *appspec.Spec, k stmt.Key) bool {
 		return len(s.Operators) == 0 || s.Names(k, stmt.Key{}) || slices.Contains(s.Leaving, k)
 	}
 	w.Ranks = &c.ranks
@@ -472,7 +473,7 @@ func (c *cluster) settled() []string {
 		}
 		vms += len(n.vms)
 		for s, cl := range n.claims {
-			if want := c.specs[s.Instance].Phase == crdt.PhaseRunning; cl.Ready == want {
+			if want := c.specs[s.Instance].Phase == appspec.PhaseRunning; cl.Ready == want {
 				slots[s] = append(slots[s], n.id)
 			} else {
 				bad = append(bad, fmt.Sprintf("n%d %v is %s", n.id, s, cl.Phase))
@@ -484,7 +485,7 @@ func (c *cluster) settled() []string {
 	}
 	want := 0
 	for id, s := range c.specs {
-		if s.Phase == crdt.PhaseStopped {
+		if s.Phase == appspec.PhaseStopped {
 			continue
 		}
 		s = *activeSpec(&s)
@@ -503,7 +504,7 @@ func (c *cluster) settled() []string {
 	}
 	if len(c.specs) > 0 && vms != want {
 		for _, s := range c.specs {
-			if s.Phase == crdt.PhaseStopped {
+			if s.Phase == appspec.PhaseStopped {
 				return bad // its disks are kept as VMs
 			}
 		}

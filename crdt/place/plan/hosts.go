@@ -6,6 +6,7 @@ import (
 	"slices"
 
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/place"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/internal/codes"
@@ -21,8 +22,8 @@ import (
 // Nodes that know vouches, and serve private packs only to an instance's hosts, set HostsLabel to
 // HostsNamed. A spec that names hosts requires the label.
 const (
-	HostsLabel = crdt.HostsLabel
-	HostsNamed = crdt.HostsNamed
+	HostsLabel = appspec.HostsLabel
+	HostsNamed = appspec.HostsNamed
 )
 
 const (
@@ -32,33 +33,33 @@ const (
 )
 
 // HasLostVouch reports whether a node may not run s, and a key that s names has withdrawn its vouch for it.
-func (w World) HasLostVouch(s *crdt.Spec, node stmt.Key) bool {
-	return len(s.Operators) > 0 && slices.ContainsFunc(s.Vouches, func(list crdt.Vouches) bool {
+func (w World) HasLostVouch(s *appspec.Spec, node stmt.Key) bool {
+	return len(s.Operators) > 0 && slices.ContainsFunc(s.Vouches, func(list appspec.Vouches) bool {
 		vouch, _ := list.For(node)
 		return vouch.Withdrawn
 	}) && !w.MayRun(s, node)
 }
 
 // isStoppingWithoutVouch reports whether a node that has lost its vouch still has a running VM in a slot.
-func (w World) isStoppingWithoutVouch(s *crdt.Spec, slot int, node stmt.Key) bool {
+func (w World) isStoppingWithoutVouch(s *appspec.Spec, slot int, node stmt.Key) bool {
 	return w.Stranded != nil && !w.isDead(node) && slices.ContainsFunc(w.Stranded(s.ID), func(c crdt.Claim) bool {
 		return c.Node == node && c.Slot == slot && hasStarted(c) && c.Phase != crdt.ClaimStopped
 	})
 }
 
 // isNamed reports whether a node may be given a new part in s: it may run s, and is not leaving.
-func (w World) isNamed(s *crdt.Spec, n *crdt.Node) bool {
+func (w World) isNamed(s *appspec.Spec, n *crdt.Node) bool {
 	return w.MayRun(s, n.Key) && (len(s.Leaving) == 0 || len(s.Operators) == 0 || s.Names(n.Key, n.Operator))
 }
 
-func believedCandidate(s *crdt.Spec, n *crdt.Node) place.Candidate {
+func believedCandidate(s *appspec.Spec, n *crdt.Node) place.Candidate {
 	return place.Believed(s, toCandidate(n))
 }
 
 // mayAttract reports whether a running replica may move from one node to another because of the ranking.
 // Without a vouch, that needs a private network, whose tickets go to known people, and nodes that claim
 // about the same size. An older node believes every size, and would pull the replica back.
-func (w World) mayAttract(s *crdt.Spec, to, from *crdt.Node) bool {
+func (w World) mayAttract(s *appspec.Spec, to, from *crdt.Node) bool {
 	a, b := place.Weight(to.Total), place.Weight(from.Total)
 	switch {
 	case from.Labels[HostsLabel] != HostsNamed && to.Labels[HostsLabel] == HostsNamed && a != b:
@@ -70,7 +71,7 @@ func (w World) mayAttract(s *crdt.Spec, to, from *crdt.Node) bool {
 }
 
 // strandedClaim returns the claim of a node that has the volumes of a slot and has lost its vouch.
-func (w World) strandedClaim(s *crdt.Spec, claims []crdt.Claim, slot int) (crdt.Claim, bool) {
+func (w World) strandedClaim(s *appspec.Spec, claims []crdt.Claim, slot int) (crdt.Claim, bool) {
 	if _, restores := s.Restores[slot]; w.Stranded == nil || restores || len(s.Vouches) == 0 {
 		return crdt.Claim{}, false
 	}
@@ -84,7 +85,7 @@ func (w World) strandedClaim(s *crdt.Spec, claims []crdt.Claim, slot int) (crdt.
 }
 
 // awaitedVolumesText explains why a slot waits for the node that deadVolumeHolder has returned.
-func (w World) awaitedVolumesText(s *crdt.Spec, node stmt.Key) cause {
+func (w World) awaitedVolumesText(s *appspec.Spec, node stmt.Key) cause {
 	switch name := w.nodeName(node); {
 	case s.HasCopies() && w.nodeRecord(node) == nil:
 		return cause{codes.NodeSilent, fmt.Sprintf(reasonNoCopyLeft, s.Name)}
@@ -99,7 +100,7 @@ func (w World) awaitedVolumesText(s *crdt.Spec, node stmt.Key) cause {
 
 // prohibition returns why this node must not run the replica of c, or the zero value. A replica whose
 // refusal was undone waits for room, because the node has given its memory to others.
-func (p *planner) prohibition(s *crdt.Spec, c crdt.Claim) cause {
+func (p *planner) prohibition(s *appspec.Spec, c crdt.Claim) cause {
 	if why, refused := p.refusalOf(s); refused {
 		return cause{codes.Refused, "the node's operator refuses it" + withSeparator(": ", why)}
 	}
@@ -110,7 +111,7 @@ func (p *planner) prohibition(s *crdt.Spec, c crdt.Claim) cause {
 		return cause{codes.Released, reasonForbidden}
 	case !p.acceptsOwner(s):
 		return cause{codes.Refused, "the node's operator does not accept its owner"}
-	case isRefused(c) && s.Phase != crdt.PhaseStopped:
+	case isRefused(c) && s.Phase != appspec.PhaseStopped:
 		if why := p.tryReserve(s, c); why != "" {
 			return cause{codes.Refused, "the node's operator accepts it again, but " + why}
 		}
@@ -126,7 +127,7 @@ func isRefused(c crdt.Claim) bool {
 
 // planProhibited stops a replica without copies that this node must not run. The node keeps the claim
 // while it has data and no other node has the slot, so that the owner can still back the data up.
-func (p *planner) planProhibited(s *crdt.Spec, claims []crdt.Claim, c crdt.Claim, why cause) bool {
+func (p *planner) planProhibited(s *appspec.Spec, claims []crdt.Claim, c crdt.Claim, why cause) bool {
 	vm, exists := p.VMs[VMID(c.Instance, c.Slot)]
 	holders := p.World.slotHolders(s, claims, c.Slot)
 	if !exists || !vm.hasLocalData() || c.Slot >= s.Replicas || c.Phase == crdt.ClaimDraining || len(holders) > 0 && holders[0].Node != p.Self {
@@ -150,7 +151,7 @@ func noteProhibition(c *crdt.Claim, why cause) {
 
 // StillLeaving returns the nodes of s.Leaving that the instance cannot do without yet: they have data
 // that has not moved, or serve a replica whose successor is on its way.
-func (w World) StillLeaving(s *crdt.Spec) (out []stmt.Key) {
+func (w World) StillLeaving(s *appspec.Spec) (out []stmt.Key) {
 	if len(s.Leaving) == 0 {
 		return nil
 	}
@@ -178,7 +179,7 @@ func (w World) StillLeaving(s *crdt.Spec) (out []stmt.Key) {
 
 // reportHandedOver notes in the claims of a named host that no leaving node is needed. That ends the rights of those
 // nodes while the owner is away.
-func (p *planner) reportHandedOver(s *crdt.Spec, own []crdt.Claim) {
+func (p *planner) reportHandedOver(s *appspec.Spec, own []crdt.Claim) {
 	for i := range own {
 		c := &own[i]
 		c.Release.Left = 0

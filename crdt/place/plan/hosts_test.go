@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/authors"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/internal/codes"
@@ -36,7 +37,7 @@ func (n *simNode) setTerms(terms Terms) {
 	maps.DeleteFunc(n.reg.Labels, func(k, _ string) bool { return strings.HasPrefix(k, refusesLabel) })
 	n.reg.Labels = maps.Clone(n.reg.Labels)
 	maps.Copy(n.reg.Labels, terms.Labels())
-	n.refuses = func(s *crdt.Spec) (string, bool) { return RefusalIn(n.reg.Labels, s) }
+	n.refuses = func(s *appspec.Spec) (string, bool) { return RefusalIn(n.reg.Labels, s) }
 }
 
 func TestABoastAttractsNoReplicaUntilTheOwnerVouchesForIt(t *testing.T) {
@@ -53,8 +54,8 @@ func TestABoastAttractsNoReplicaUntilTheOwnerVouchesForIt(t *testing.T) {
 		t.Fatalf("%d replicas have moved\n%s", moves, c.log.String())
 	}
 	for _, id := range ids {
-		c.change(id, "has a vouch", func(s *crdt.Spec) {
-			s.Vouches = []crdt.Vouches{{By: s.Owner, List: []crdt.Vouch{{Node: liar.key}}, Sum: stmt.ID{1}}}
+		c.change(id, "has a vouch", func(s *appspec.Spec) {
+			s.Vouches = []appspec.Vouches{{By: s.Owner, List: []appspec.Vouch{{Node: liar.key}}, Sum: stmt.ID{1}}}
 		})
 	}
 	if _, to := c.moved(5*time.Minute, time.Second); to[3] != len(ids) {
@@ -65,10 +66,10 @@ func TestABoastAttractsNoReplicaUntilTheOwnerVouchesForIt(t *testing.T) {
 func TestAFormerHostServesUntilItsSuccessorIsReady(t *testing.T) {
 	c := newCluster(3)
 	c.ship("web", 1, "p")
-	c.change("web", "names n1", func(s *crdt.Spec) { s.Operators = c.keysOf(1) })
+	c.change("web", "names n1", func(s *appspec.Spec) { s.Operators = c.keysOf(1) })
 	c.run(time.Minute)
 	c.wantServing(t, "web", 1)
-	c.change("web", "names n2", func(s *crdt.Spec) { s.Operators, s.Leaving = c.keysOf(2), c.keysOf(1) })
+	c.change("web", "names n2", func(s *appspec.Spec) { s.Operators, s.Leaving = c.keysOf(2), c.keysOf(1) })
 	for range 4 * 60 {
 		c.run(c.tick)
 		spec := c.specs["web"]
@@ -132,7 +133,7 @@ func TestLimitsLeaveRoomForTheOperatorAndForOtherOwners(t *testing.T) {
 		for k := range 5 {
 			ids = append(ids, fmt.Sprint("i", step.owner[0], k))
 			c.ship(ids[k], 1, "p")
-			c.change(ids[k], "has an owner", func(s *crdt.Spec) { s.Owner = step.owner })
+			c.change(ids[k], "has an owner", func(s *appspec.Spec) { s.Owner = step.owner })
 		}
 		c.run(time.Minute)
 		waiting := slices.DeleteFunc(ids, func(id string) bool { return c.holder(id, 0) != 0 })
@@ -172,7 +173,7 @@ func TestTenThousandMembersMoveNoReplicaThatNamesItsHosts(t *testing.T) {
 	}
 	author, err := authors.New(owner, network, nil)
 	apply(nil, err)
-	id, raws, err := author.Create(crdt.Spec{Name: "db", Pack: pack, Replicas: 2, Operators: []stmt.Key{stmt.KeyOf(host)}})
+	id, raws, err := author.Create(appspec.Spec{Name: "db", Pack: pack, Replicas: 2, Operators: []stmt.Key{stmt.KeyOf(host)}})
 	apply(raws, err)
 	join := func(key ed25519.PrivateKey, memory, generation uint64, accept string) {
 		registers := crdt.NewRegisters(key, network, 0)
@@ -182,7 +183,7 @@ func TestTenThousandMembersMoveNoReplicaThatNamesItsHosts(t *testing.T) {
 		for _, v := range slices.Concat(record, claims) {
 			apply([][]byte{v.Statement().Raw}, err)
 		}
-		vouch, err := crdt.SignVouch(key, network, crdt.Vouch{Node: stmt.KeyOf(key), Seq: 1})
+		vouch, err := crdt.SignVouch(key, network, appspec.Vouch{Node: stmt.KeyOf(key), Seq: 1})
 		apply([][]byte{vouch}, err)
 	}
 	decide := func() Output {
@@ -199,7 +200,7 @@ func TestTenThousandMembersMoveNoReplicaThatNamesItsHosts(t *testing.T) {
 		join(keyOf(n), 4<<40, 9, AcceptLabelOf(true, nil))
 		author, err := authors.New(keyOf(n), network, nil)
 		apply(nil, err)
-		_, raws, err := author.Create(crdt.Spec{Name: "flood", Pack: pack})
+		_, raws, err := author.Create(appspec.Spec{Name: "flood", Pack: pack})
 		apply(raws, err)
 	}
 	state.View()
@@ -217,7 +218,7 @@ func TestTenThousandMembersMoveNoReplicaThatNamesItsHosts(t *testing.T) {
 func TestANamedHostReportsWhenNoLeavingNodeIsNeeded(t *testing.T) {
 	c := newCopySwarm(t, 2)
 	c.start(2)
-	c.change(func(s *crdt.Spec) { s.Operators, s.Leaving = c.keys(1), c.keys(2) })
+	c.change(func(s *appspec.Spec) { s.Operators, s.Leaving = c.keys(1), c.keys(2) })
 	c.pass(0)
 	if c.hosts[1].out.Claims[0].Release.Left != 0 {
 		t.Fatal("n1 gives up a standby that is still in its record")

@@ -5,12 +5,13 @@ import (
 	"time"
 
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/internal/codes"
 )
 
-func signedBefore() crdt.Spec {
-	return crdt.Spec{
+func signedBefore() appspec.Spec {
+	return appspec.Spec{
 		Name: "web", Pack: "bafypack", DiskBytes: 5 << 30, Recreate: 2, Restart: 3, VCPU: 2, MemoryBytes: 512 << 20,
 		Env: map[string]string{"A": "1"}, SSHKeys: []string{"ssh-ed25519 k"}, Expose: []string{"8080/tcp"},
 	}
@@ -26,7 +27,7 @@ func TestNamesOfOlderVersionsStay(t *testing.T) {
 	if got, want := RestartToken(&s), uint64(3555384802388642722); got != want {
 		t.Errorf("the restart token is %d, but older versions computed %d", got, want)
 	}
-	s.Partition = crdt.PartitionFence
+	s.Partition = appspec.PartitionFence
 	if got, want := RestartToken(&s), uint64(16127570937677171844); got != want {
 		t.Errorf("the restart token of a fenced instance is %d, but older versions computed %d", got, want)
 	}
@@ -38,10 +39,10 @@ func TestOwnerNamesTheDisk(t *testing.T) {
 	present := Incarnation(&old, old.Pack)
 	next := old
 	next.NameDisk(present)
-	for what, change := range map[string]func(s *crdt.Spec){
-		"nothing":       func(*crdt.Spec) {},
-		"another pack":  func(s *crdt.Spec) { s.Pack = "bafyother" },
-		"a larger disk": func(s *crdt.Spec) { s.DiskBytes *= 2 },
+	for what, change := range map[string]func(s *appspec.Spec){
+		"nothing":       func(*appspec.Spec) {},
+		"another pack":  func(s *appspec.Spec) { s.Pack = "bafyother" },
+		"a larger disk": func(s *appspec.Spec) { s.DiskBytes *= 2 },
 	} {
 		s := next
 		change(&s)
@@ -77,18 +78,18 @@ func TestOwnerNamesTheDisk(t *testing.T) {
 func TestDiskDoesNotShrink(t *testing.T) {
 	c := newCluster(1)
 	c.ship("web", 1, "p1")
-	c.change("web", "names its disk", func(s *crdt.Spec) { s.NameDisk("data") })
+	c.change("web", "names its disk", func(s *appspec.Spec) { s.NameDisk("data") })
 	c.run(10 * time.Second)
 	vm := c.node(1).vms[VMID("web", 0)]
 	reason := func() string { return c.node(1).claims[Slot{"web", 0}].Reason }
 	const why = "its disk stays at 5 GiB: a disk cannot become smaller (2 GiB)"
 
-	c.change("web", "wants 2 GiB of disk", func(s *crdt.Spec) { s.DiskBytes = 2 << 30 })
+	c.change("web", "wants 2 GiB of disk", func(s *appspec.Spec) { s.DiskBytes = 2 << 30 })
 	c.run(10 * time.Second)
 	if vm.boots != 1 || reason() != reasonChangeRefused+why {
 		t.Errorf("booted %d times, %q", vm.boots, reason())
 	}
-	c.change("web", "restarts", func(s *crdt.Spec) { s.Restart++ })
+	c.change("web", "restarts", func(s *appspec.Spec) { s.Restart++ })
 	c.run(10 * time.Second)
 	if got := c.node(1).vms[VMID("web", 0)]; got != vm || vm.boots != 2 {
 		t.Errorf("after a restart: %d boots, same disk: %v; want 2 boots on the same disk", vm.boots, got == vm)

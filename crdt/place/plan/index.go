@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/place"
 	"github.com/formthefog/formation/crdt/stmt"
 )
@@ -121,7 +122,7 @@ func (w World) WithIndex(before World) World {
 
 // mayConcern reports, without a ranking, whether a node could have anything to decide about s. The zero
 // key stands for all nodes.
-func (w World) mayConcern(s *crdt.Spec, node stmt.Key) bool {
+func (w World) mayConcern(s *appspec.Spec, node stmt.Key) bool {
 	n := w.nodeRecord(node)
 	if n == nil || w.MayRun(s, node) && Welcomes(n.Labels, s) || slices.Contains(s.Voters, node) {
 		return true
@@ -233,7 +234,7 @@ func nodesRankAlike(a, b []crdt.Node) bool {
 }
 
 // cachedEntry returns the index entry of s, or nil if there is none for this version of s.
-func (w World) cachedEntry(s *crdt.Spec) *indexEntry {
+func (w World) cachedEntry(s *appspec.Spec) *indexEntry {
 	if w.index == nil {
 		return nil
 	}

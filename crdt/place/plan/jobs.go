@@ -5,6 +5,7 @@ import (
 	"slices"
 
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/stmt"
 )
 
@@ -31,7 +32,7 @@ type JobRoles struct {
 }
 
 // JobRoles returns the roles in the jobs of s. All nodes with this view agree.
-func (w World) JobRoles(s *crdt.Spec) (r JobRoles) {
+func (w World) JobRoles(s *appspec.Spec) (r JobRoles) {
 	runsJobs := func(k stmt.Key) bool {
 		n := w.nodeRecord(k)
 		return n != nil && n.Labels[JobsLabel] == JobsRun

@@ -5,6 +5,7 @@ import (
 	"slices"
 
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/internal/codes"
 	"github.com/formthefog/formation/internal/lists"
@@ -22,7 +23,7 @@ type KeyDuty struct {
 }
 
 // hardwareReason explains why n lacks the processor that s asks for. It is empty if n has it.
-func hardwareReason(n *crdt.Node, s *crdt.Spec) string {
+func hardwareReason(n *crdt.Node, s *appspec.Spec) string {
 	switch {
 	case s.Labels[ConfidentialLabel] != "" && n.Labels[ConfidentialLabel] == "":
 		return "has no hardware for confidential guests (AMD SEV-SNP), or runs formd without it"
@@ -33,14 +34,14 @@ func hardwareReason(n *crdt.Node, s *crdt.Spec) string {
 }
 
 // MayKeepKeys reports whether a node is able and willing to run a key keeper for s.
-func (w World) MayKeepKeys(s *crdt.Spec, node stmt.Key) bool {
+func (w World) MayKeepKeys(s *appspec.Spec, node stmt.Key) bool {
 	n := w.nodeRecord(node)
 	return s.Grant != nil && n != nil && n.Labels[ConfidentialLabel] != "" && hardwareReason(n, s) == "" && w.MayRun(s, node) && Welcomes(n.Labels, s)
 }
 
 // KeyKeepers returns, sorted, the live nodes that should run a key keeper for s, also while s is stopped. They are
 // the nodes that have a replica or a copy, the voters and the standbys. Without copies, one spare is among them.
-func (w World) KeyKeepers(s *crdt.Spec) []stmt.Key {
+func (w World) KeyKeepers(s *appspec.Spec) []stmt.Key {
 	if s.Grant == nil {
 		return nil
 	}
@@ -81,7 +82,7 @@ func (p *planner) planKeyDuties() {
 }
 
 // votersWithoutKeys warns if too few of the signed voters can hold the key for a guest to get enough answers.
-func (w World) votersWithoutKeys(s *crdt.Spec) cause {
+func (w World) votersWithoutKeys(s *appspec.Spec) cause {
 	if s.Grant == nil || !s.HasCopies() || len(s.Voters) == 0 {
 		return cause{}
 	}

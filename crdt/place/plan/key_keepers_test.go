@@ -8,25 +8,26 @@ import (
 	"time"
 
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/internal/codes"
 )
 
 // confidentialWorld has five nodes with SEV-SNP. Node 1 runs the only replica of a confidential instance.
-func confidentialWorld() (World, *crdt.Spec) {
+func confidentialWorld() (World, *appspec.Spec) {
 	w, s := world3()
 	w.Nodes = append(w.Nodes, crdt.Node{Key: stmt.Key{4}}, crdt.Node{Key: stmt.Key{5}})
 	for i := range w.Nodes {
 		w.Nodes[i].Total, w.Nodes[i].Labels = w.Nodes[0].Total, map[string]string{ConfidentialLabel: ConfidentialRun, TEELabel: TEESNP}
 	}
-	s.Replicas, s.Grant, s.Labels = 1, &crdt.Grant{}, map[string]string{ConfidentialLabel: ConfidentialRun, TEELabel: TEESNP}
+	s.Replicas, s.Grant, s.Labels = 1, &appspec.Grant{}, map[string]string{ConfidentialLabel: ConfidentialRun, TEELabel: TEESNP}
 	w.Claims[s.ID] = []crdt.Claim{claimOf(1, 0, crdt.ClaimRunning, true)}
 	return w, s
 }
 
 // addCopies gives the replica a standby on node 2, and the voters 1, 3 and 4.
-func addCopies(w *World, s *crdt.Spec) {
-	s.Replicate, s.Voters = crdt.ReplicateSync, []stmt.Key{{1}, {3}, {4}}
+func addCopies(w *World, s *appspec.Spec) {
+	s.Replicate, s.Voters = appspec.ReplicateSync, []stmt.Key{{1}, {3}, {4}}
 	holder := claimOf(1, 0, crdt.ClaimRunning, true)
 	holder.Copy = &crdt.Copy{Generation: holder.Generation, Peers: []crdt.CopyPeer{{Node: stmt.Key{2}, Roles: crdt.ListedStandby}}}
 	w.Copies = map[string][]crdt.Claim{s.ID: {holder}}
@@ -35,23 +36,23 @@ func addCopies(w *World, s *crdt.Spec) {
 func TestKeyKeepersRunWhereTheKeyMayBeNeeded(t *testing.T) {
 	for _, c := range []struct {
 		name, want string
-		change     func(*World, *crdt.Spec)
+		change     func(*World, *appspec.Spec)
 	}{
-		{"the holder, its standby and the voters", "1234", func(*World, *crdt.Spec) {}},
-		{"a stopped instance", "1234", func(_ *World, s *crdt.Spec) { s.Phase = crdt.PhaseStopped }},
-		{"an ordinary instance", "", func(_ *World, s *crdt.Spec) { s.Grant = nil }},
-		{"a dead voter", "124", func(w *World, _ *crdt.Spec) { w.Dead[stmt.Key{3}] = time.Second }},
-		{"a voter without the hardware", "124", func(w *World, _ *crdt.Spec) { w.Nodes[2].Labels = nil }},
-		{"a voter that only simulates it", "124", func(w *World, _ *crdt.Spec) { w.Nodes[2].Labels[TEELabel] = TEESimulated }},
-		{"the same, if the owner allows that", "1234", func(w *World, s *crdt.Spec) {
+		{"the holder, its standby and the voters", "1234", func(*World, *appspec.Spec) {}},
+		{"a stopped instance", "1234", func(_ *World, s *appspec.Spec) { s.Phase = appspec.PhaseStopped }},
+		{"an ordinary instance", "", func(_ *World, s *appspec.Spec) { s.Grant = nil }},
+		{"a dead voter", "124", func(w *World, _ *appspec.Spec) { w.Dead[stmt.Key{3}] = time.Second }},
+		{"a voter without the hardware", "124", func(w *World, _ *appspec.Spec) { w.Nodes[2].Labels = nil }},
+		{"a voter that only simulates it", "124", func(w *World, _ *appspec.Spec) { w.Nodes[2].Labels[TEELabel] = TEESimulated }},
+		{"the same, if the owner allows that", "1234", func(w *World, s *appspec.Spec) {
 			w.Nodes[2].Labels[TEELabel] = TEESimulated
 			delete(s.Labels, TEELabel)
 		}},
-		{"a voter that refuses the owner", "124", func(w *World, _ *crdt.Spec) { w.Nodes[2].Labels[AcceptLabel] = "keys:" }},
-		{"a voter that is no host", "124", func(w *World, _ *crdt.Spec) {
-			w.MayRun = func(_ *crdt.Spec, k stmt.Key) bool { return k != stmt.Key{3} }
+		{"a voter that refuses the owner", "124", func(w *World, _ *appspec.Spec) { w.Nodes[2].Labels[AcceptLabel] = "keys:" }},
+		{"a voter that is no host", "124", func(w *World, _ *appspec.Spec) {
+			w.MayRun = func(_ *appspec.Spec, k stmt.Key) bool { return k != stmt.Key{3} }
 		}},
-		{"a voter that has no record", "123", func(_ *World, s *crdt.Spec) { s.Voters[2] = stmt.Key{9} }},
+		{"a voter that has no record", "123", func(_ *World, s *appspec.Spec) { s.Voters[2] = stmt.Key{9} }},
 	} {
 		w, s := confidentialWorld()
 		addCopies(&w, s)
@@ -130,7 +131,7 @@ func TestWaitingForTheOwnerDoesNotFailARelease(t *testing.T) {
 
 func TestKeyKeepersOfAnUndoneReleaseBootThePreviousOne(t *testing.T) {
 	h := newReleaseHost(t, false)
-	h.in.World.Nodes[0].Labels, h.spec().Grant = map[string]string{ConfidentialLabel: ConfidentialRun}, &crdt.Grant{}
+	h.in.World.Nodes[0].Labels, h.spec().Grant = map[string]string{ConfidentialLabel: ConfidentialRun}, &appspec.Grant{}
 	expect := func(pack string) {
 		t.Helper()
 		if got := h.out.KeyDuties; len(got) != 1 || got[0].Pack != pack {

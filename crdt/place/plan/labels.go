@@ -6,6 +6,7 @@ import (
 	"strings"
 
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/internal/lists"
 )
@@ -100,7 +101,7 @@ func AcceptInvitedLabelOf(more []stmt.Key) string { return acceptInvited + Accep
 func IsInvitedLabel(label string) bool { return strings.HasPrefix(label, acceptInvited) }
 
 // acceptsOwnerOf is LabelAccepts for the owner of s, who may be a public member.
-func acceptsOwnerOf(label string, s *crdt.Spec) bool {
+func acceptsOwnerOf(label string, s *appspec.Spec) bool {
 	if s.OwnerIsPublic {
 		label = strings.TrimPrefix(label, acceptInvited)
 	}

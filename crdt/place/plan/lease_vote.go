@@ -5,6 +5,7 @@ import (
 	"time"
 
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/lease"
 	"github.com/formthefog/formation/crdt/stmt"
 )
@@ -19,8 +20,8 @@ type LeaseRequest struct {
 	Run           uint64 // see lease.Request
 }
 
-func isLeaseVoter(s *crdt.Spec, node stmt.Key) bool {
-	return s.Partition == crdt.PartitionFence && slices.Contains(s.Voters, node)
+func isLeaseVoter(s *appspec.Spec, node stmt.Key) bool {
+	return s.Partition == appspec.PartitionFence && slices.Contains(s.Voters, node)
 }
 
 // CheckLeaseRequest checks a request against the view of the voter self. It returns the request to pass to

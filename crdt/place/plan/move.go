@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/internal/codes"
 )
@@ -31,7 +32,7 @@ const maxTries = 6
 // tryMove claims a slot that another node serves, if the ranking has preferred this node for a full
 // Hysteresis. It reports whether it did. The other node serves until the new replica is ready (see
 // planSurplus). busy is true if this node already has a claim on the instance.
-func (p *planner) tryMove(s *crdt.Spec, claims []crdt.Claim, busy bool) bool {
+func (p *planner) tryMove(s *appspec.Spec, claims []crdt.Claim, busy bool) bool {
 	if p.Hysteresis < 0 || busy || !p.acceptsOwner(s) {
 		return false
 	}
@@ -51,7 +52,7 @@ func (p *planner) tryMove(s *crdt.Spec, claims []crdt.Claim, busy bool) bool {
 }
 
 // moveDue returns when this node, which the ranking prefers, may claim the slot.
-func (p *planner) moveDue(s *crdt.Spec, slot int) time.Duration {
+func (p *planner) moveDue(s *appspec.Spec, slot int) time.Duration {
 	due := firstSeen(p.Timers.Preferred, p.out.Timers.Preferred, Slot{s.ID, slot}, p.Now) + p.Hysteresis<<min(p.Timers.Tries[s.ID], maxTries)
 	if n := len(p.out.Timers.Moves); n >= MoveBudget {
 		due = max(due, p.out.Timers.Moves[n-MoveBudget]+p.Hysteresis)
@@ -65,7 +66,7 @@ func (p *planner) moveDue(s *crdt.Spec, slot int) time.Duration {
 //
 // Moves come to an end: each one improves the instance's list of nodes in the order of package
 // place, and that order does not depend on free capacity.
-func (p *planner) findMove(s *crdt.Spec, claims []crdt.Claim) (to stmt.Key, from crdt.Claim, ok bool) {
+func (p *planner) findMove(s *appspec.Spec, claims []crdt.Claim) (to stmt.Key, from crdt.Claim, ok bool) {
 	holds, steady := p.World.steadyHolders(s, claims)
 	if !steady {
 		return to, from, false
@@ -102,7 +103,7 @@ func (p *planner) findMove(s *crdt.Spec, claims []crdt.Claim) (to stmt.Key, from
 //   - The partition contract is "keep". The other contracts forbid two replicas of one slot.
 //   - The instance has several replicas, no volumes and no data on its disks. Otherwise its data exists nowhere else.
 //   - The instance has no copies, and its owner has placed no replica by a move.
-func (w World) steadyHolders(s *crdt.Spec, claims []crdt.Claim) (map[stmt.Key]crdt.Claim, bool) {
+func (w World) steadyHolders(s *appspec.Spec, claims []crdt.Claim) (map[stmt.Key]crdt.Claim, bool) {
 	if s.Replicas < 2 || hasVolumes(s) || s.Partition != "" && s.Partition != "keep" || s.HasCopies() || len(w.Copies[s.ID]) > 0 || len(s.Moves) > 0 {
 		return nil, false
 	}
@@ -122,12 +123,12 @@ func (w World) steadyHolders(s *crdt.Spec, claims []crdt.Claim) (map[stmt.Key]cr
 
 // abandonFailedMove gives a slot back to the node that still serves it, if the replica here has not
 // become ready within trialTime. It reports whether it did.
-func (p *planner) abandonFailedMove(s *crdt.Spec, c crdt.Claim, holders []crdt.Claim) bool {
+func (p *planner) abandonFailedMove(s *appspec.Spec, c crdt.Claim, holders []crdt.Claim) bool {
 	vm, exists := p.VMs[VMID(c.Instance, c.Slot)]
 	if vm.Ready {
 		delete(p.out.Timers.Tries, s.ID)
 	}
-	if s.Phase == crdt.PhaseStopped || !exists || vm.Ready {
+	if s.Phase == appspec.PhaseStopped || !exists || vm.Ready {
 		return false
 	}
 	for _, o := range holders {

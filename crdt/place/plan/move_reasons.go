@@ -6,6 +6,7 @@ import (
 	"slices"
 
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/internal/codes"
 )
@@ -22,7 +23,7 @@ func ShownClaims(claims []crdt.Claim, isDead func(stmt.Key) bool) []crdt.Claim {
 
 // ExplainDeparture tells why the replica of a claim cannot stay on its node, whose name is given because w may no
 // longer know it. The result is empty if w shows no cause.
-func (w World) ExplainDeparture(s *crdt.Spec, c crdt.Claim, name string) string {
+func (w World) ExplainDeparture(s *appspec.Spec, c crdt.Claim, name string) string {
 	switch n := w.nodeRecord(c.Node); {
 	case c.Slot >= activeSpec(s).Replicas:
 		return "the instance was scaled down"
@@ -46,7 +47,7 @@ func (w World) ExplainDeparture(s *crdt.Spec, c crdt.Claim, name string) string 
 
 // ExplainMove tells why the node of next has taken a replica from that of former. departure is the latest result of
 // ExplainDeparture for former.
-func (w World) ExplainMove(s *crdt.Spec, former, next crdt.Claim, departure string) string {
+func (w World) ExplainMove(s *appspec.Spec, former, next crdt.Claim, departure string) string {
 	isOrdered := next.Move.ID != "" && next.Move.ID != former.Move.ID && next.Move.Failed == ""
 	before := slices.DeleteFunc(slices.Clone(w.Claims[s.ID]), func(c crdt.Claim) bool { return c.Node == next.Node || c.Node == former.Node })
 	p := planner{Input: Input{World: w}} // without usage, because the room on the new node is taken by now

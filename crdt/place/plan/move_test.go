@@ -8,6 +8,7 @@ import (
 	"pgregory.net/rapid"
 
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/place"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/internal/testing/testtier"
@@ -169,34 +170,34 @@ func TestMovesOnlyWhatIsSteady(t *testing.T) {
 	const window = time.Minute
 	for _, tc := range []struct {
 		name   string
-		change func(in *Input, s *crdt.Spec)
+		change func(in *Input, s *appspec.Spec)
 		moves  bool
 	}{
-		{"steady", func(*Input, *crdt.Spec) {}, true},
-		{"the holder is not ready", func(in *Input, s *crdt.Spec) { in.World.Claims["web"][0].Ready = false }, false},
-		{"a rollout", func(in *Input, s *crdt.Spec) { s.Generation++ }, false},
-		{"another claim", func(in *Input, s *crdt.Spec) {
+		{"steady", func(*Input, *appspec.Spec) {}, true},
+		{"the holder is not ready", func(in *Input, s *appspec.Spec) { in.World.Claims["web"][0].Ready = false }, false},
+		{"a rollout", func(in *Input, s *appspec.Spec) { s.Generation++ }, false},
+		{"another claim", func(in *Input, s *appspec.Spec) {
 			in.World.Claims["web"] = append(in.World.Claims["web"], claimOf(4, 0, crdt.ClaimDraining, false))
 		}, false},
-		{"a dead node's claim", func(in *Input, s *crdt.Spec) {
+		{"a dead node's claim", func(in *Input, s *appspec.Spec) {
 			in.World.Claims["web"] = append(in.World.Claims["web"], claimOf(4, 0, crdt.ClaimRunning, true))
 			in.World.Dead[stmt.Key{4}] = 1
 		}, true},
-		{"the only replica", func(in *Input, s *crdt.Spec) {
+		{"the only replica", func(in *Input, s *appspec.Spec) {
 			s.Replicas, in.World.Claims["web"] = 1, in.World.Claims["web"][:1]
 		}, false},
-		{"fence", func(in *Input, s *crdt.Spec) { s.Partition = "fence" }, false},
-		{"stopped", func(in *Input, s *crdt.Spec) { s.Phase = crdt.PhaseStopped }, false},
-		{"no room", func(in *Input, s *crdt.Spec) {
+		{"fence", func(in *Input, s *appspec.Spec) { s.Partition = "fence" }, false},
+		{"stopped", func(in *Input, s *appspec.Spec) { s.Phase = appspec.PhaseStopped }, false},
+		{"no room", func(in *Input, s *appspec.Spec) {
 			in.World.Nodes[0].Total.Memory = s.MemoryBytes
 			o := in.World.Instances[0]
 			o.ID, o.Replicas = "other", 1
-			in.World.Instances = append([]crdt.Spec{o}, in.World.Instances...)
+			in.World.Instances = append([]appspec.Spec{o}, in.World.Instances...)
 			in.World.Claims["other"] = []crdt.Claim{{Node: in.Self, Instance: "other", Generation: 1, Phase: crdt.ClaimRunning, Ready: true}}
 		}, false},
-		{"no consent", func(in *Input, s *crdt.Spec) { in.Accepts = func(stmt.Key) bool { return false } }, false},
-		{"switched off", func(in *Input, s *crdt.Spec) { in.Hysteresis = -1 }, false},
-		{"draining", func(in *Input, s *crdt.Spec) { in.World.Nodes[0].Draining = true }, false},
+		{"no consent", func(in *Input, s *appspec.Spec) { in.Accepts = func(stmt.Key) bool { return false } }, false},
+		{"switched off", func(in *Input, s *appspec.Spec) { in.Hysteresis = -1 }, false},
+		{"draining", func(in *Input, s *appspec.Spec) { in.World.Nodes[0].Draining = true }, false},
 	} {
 		t.Run(tc.name, func(t *testing.T) {
 			w, _ := world3()

@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/stmt"
 )
 
@@ -19,15 +20,15 @@ import (
 const claimLimit = time.Minute
 
 // pendingMove returns the move that the replica of c has yet to make.
-func pendingMove(s *crdt.Spec, c crdt.Claim) (crdt.Move, bool) {
+func pendingMove(s *appspec.Spec, c crdt.Claim) (appspec.Move, bool) {
 	if move, ordered := s.Moves[c.Slot]; ordered && c.Move.ID != move.ID {
 		return move, true
 	}
-	return crdt.Move{}, false
+	return appspec.Move{}, false
 }
 
 // moveOfNewClaim returns the Claim.Move of a new claim of this node.
-func (p *planner) moveOfNewClaim(s *crdt.Spec, claims []crdt.Claim, slot int) crdt.MoveResult {
+func (p *planner) moveOfNewClaim(s *appspec.Spec, claims []crdt.Claim, slot int) crdt.MoveResult {
 	move, ordered := s.Moves[slot]
 	if !ordered {
 		return crdt.MoveResult{}
@@ -48,7 +49,7 @@ func (p *planner) moveOfNewClaim(s *crdt.Spec, claims []crdt.Claim, slot int) cr
 }
 
 // moveTarget returns the node that should claim a slot without copies for a move, or why there is none.
-func (p *planner) moveTarget(s *crdt.Spec, slot int, move crdt.Move) (target stmt.Key, failure string) {
+func (p *planner) moveTarget(s *appspec.Spec, slot int, move appspec.Move) (target stmt.Key, failure string) {
 	d := copiedSlot{slot: slot}
 	hasData := slices.ContainsFunc(p.World.slotHolders(s, p.World.Claims[s.ID], slot), hasWrittenData)
 	if why := MoveRefusal(s, hasData); why != "" {
@@ -67,7 +68,7 @@ func (p *planner) moveTarget(s *crdt.Spec, slot int, move crdt.Move) (target stm
 }
 
 // noteOrderedMove records in this node's claim on a slot without copies that a move has ended.
-func (p *planner) noteOrderedMove(s *crdt.Spec, claims []crdt.Claim, c *crdt.Claim) {
+func (p *planner) noteOrderedMove(s *appspec.Spec, claims []crdt.Claim, c *crdt.Claim) {
 	move, ordered := pendingMove(s, *c)
 	if !ordered || s.HasCopies() {
 		return
@@ -90,7 +91,7 @@ func (p *planner) noteOrderedMove(s *crdt.Spec, claims []crdt.Claim, c *crdt.Cla
 
 // claimOrderedMove claims a slot without copies that the owner moves to this node, and reports whether
 // it did. busy is true if this node already has a claim on the instance.
-func (p *planner) claimOrderedMove(s *crdt.Spec, claims []crdt.Claim, busy bool) bool {
+func (p *planner) claimOrderedMove(s *appspec.Spec, claims []crdt.Claim, busy bool) bool {
 	if len(s.Moves) == 0 || busy || !p.acceptsOwner(s) {
 		return false
 	}
@@ -113,7 +114,7 @@ func (p *planner) claimOrderedMove(s *crdt.Spec, claims []crdt.Claim, busy bool)
 
 // unclaimedMove returns the move of a slot without copies, and the holder's claim, if the move awaits a
 // new claim. An older holder could not report a failure, so its replica does not move.
-func (w World) unclaimedMove(s *crdt.Spec, claims []crdt.Claim, slot int) (move crdt.Move, from crdt.Claim, ok bool) {
+func (w World) unclaimedMove(s *appspec.Spec, claims []crdt.Claim, slot int) (move appspec.Move, from crdt.Claim, ok bool) {
 	move, ordered := s.Moves[slot]
 	if !ordered || s.HasCopies() || slices.ContainsFunc(claims, func(c crdt.Claim) bool { return c.Slot == slot && c.Move.ID == move.ID }) {
 		return move, from, false

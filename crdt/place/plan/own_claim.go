@@ -6,13 +6,14 @@ import (
 	"slices"
 
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/place"
 	"github.com/formthefog/formation/internal/codes"
 )
 
 // planOwnClaim decides about a claim of this node on s, and reports whether the node keeps the
 // slot. kept is true if it already keeps another slot of s.
-func (p *planner) planOwnClaim(s *crdt.Spec, claims []crdt.Claim, c crdt.Claim, kept bool) bool {
+func (p *planner) planOwnClaim(s *appspec.Spec, claims []crdt.Claim, c crdt.Claim, kept bool) bool {
 	switch why := p.prohibition(s, c); {
 	case kept:
 		p.releaseClaim(c, codes.Released, reasonSecondSlot)
@@ -30,7 +31,7 @@ func (p *planner) planOwnClaim(s *crdt.Spec, claims []crdt.Claim, c crdt.Claim, 
 		return false
 	}
 	p.noteOrderedMove(s, claims, &c)
-	if why := place.OutOfBounds(*s); why != "" && s.Phase != crdt.PhaseStopped {
+	if why := place.OutOfBounds(*s); why != "" && s.Phase != appspec.PhaseStopped {
 		return p.refuseChange(s, c, why)
 	}
 	if over := p.excessOf(s, c.Slot); over.change {
@@ -89,15 +90,15 @@ func (p *planner) planOwnClaim(s *crdt.Spec, claims []crdt.Claim, c crdt.Claim, 
 
 // planSurplus decides about a claim that the holder's claim supersedes. The replica serves until
 // the holder's is ready, unless that one has data, which further writes here would split. It reports whether this node keeps its claim.
-func (p *planner) planSurplus(s *crdt.Spec, c, holder crdt.Claim) bool {
+func (p *planner) planSurplus(s *appspec.Spec, c, holder crdt.Claim) bool {
 	if c.Phase == crdt.ClaimFailed && !isOutdatedFailure(s, c) && !holder.Ready {
 		// Keep the failed claim until the slot is served elsewhere. Otherwise nodes that fail alike
 		// would pass the slot around forever.
 		p.keepFailedClaim(c)
 		return true
 	}
-	if vm := p.VMs[VMID(c.Instance, c.Slot)]; vm.Ready && !holder.Ready && !hasWrittenData(holder) && s.Phase != crdt.PhaseStopped && !needsOnlyLease(s, holder) {
-		if s.Partition == crdt.PartitionFence {
+	if vm := p.VMs[VMID(c.Instance, c.Slot)]; vm.Ready && !holder.Ready && !hasWrittenData(holder) && s.Phase != appspec.PhaseStopped && !needsOnlyLease(s, holder) {
+		if s.Partition == appspec.PartitionFence {
 			p.requestLease(s, c)
 		}
 		p.observeVM(&c, vm)
@@ -115,7 +116,7 @@ func (p *planner) planSurplus(s *crdt.Spec, c, holder crdt.Claim) bool {
 
 // anotherFailedLater reports whether another live node failed at the slot after this one. That node
 // then does the retrying.
-func (p *planner) anotherFailedLater(s *crdt.Spec, claims []crdt.Claim, c crdt.Claim) bool {
+func (p *planner) anotherFailedLater(s *appspec.Spec, claims []crdt.Claim, c crdt.Claim) bool {
 	if isOutdatedFailure(s, c) {
 		return false
 	}

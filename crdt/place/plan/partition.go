@@ -6,20 +6,21 @@ import (
 	"slices"
 
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/internal/codes"
 	"github.com/formthefog/formation/internal/lists"
 )
 
 // countsVoters reports whether the partition contract of s depends on a majority of voters.
-func countsVoters(s *crdt.Spec) bool {
-	return s.Partition == crdt.PartitionStopMinority || s.Partition == crdt.PartitionFence
+func countsVoters(s *appspec.Spec) bool {
+	return s.Partition == appspec.PartitionStopMinority || s.Partition == appspec.PartitionFence
 }
 
 // contractRefusal explains why the partition contract of s cannot be kept. It is empty if it can.
-func contractRefusal(s *crdt.Spec) string {
+func contractRefusal(s *appspec.Spec) string {
 	switch {
-	case s.Partition == "" || s.Partition == crdt.PartitionKeep:
+	case s.Partition == "" || s.Partition == appspec.PartitionKeep:
 		return ""
 	case !countsVoters(s):
 		return fmt.Sprintf("partition contract %q is not known to this version", s.Partition)
@@ -31,7 +32,7 @@ func contractRefusal(s *crdt.Spec) string {
 
 // minorityReason is not empty if this node sees at most half of the voters of s. No replica of s
 // may start here then.
-func (w World) minorityReason(s *crdt.Spec) string {
+func (w World) minorityReason(s *appspec.Spec) string {
 	if !countsVoters(s) {
 		return ""
 	}
@@ -42,7 +43,7 @@ func (w World) minorityReason(s *crdt.Spec) string {
 // lostMajorityReason is not empty if at least half of the voters of s are known to be dead or gone.
 // A running replica must stop then. Unlike in minorityReason, a voter that has not answered yet
 // counts as alive; otherwise a restart of this node would stop its replicas.
-func (w World) lostMajorityReason(s *crdt.Spec) string {
+func (w World) lostMajorityReason(s *appspec.Spec) string {
 	if !countsVoters(s) {
 		return ""
 	}
@@ -50,28 +51,28 @@ func (w World) lostMajorityReason(s *crdt.Spec) string {
 	return tooFewVotersReason(len(s.Voters)-len(absent), s)
 }
 
-func tooFewVotersReason(seen int, s *crdt.Spec) string {
+func tooFewVotersReason(seen int, s *appspec.Spec) string {
 	if 2*seen > len(s.Voters) {
 		return ""
 	}
 	return fmt.Sprintf("sees %d of %d voters", seen, len(s.Voters))
 }
 
-func (w World) hasClaim(s *crdt.Spec, node stmt.Key) bool {
+func (w World) hasClaim(s *appspec.Spec, node stmt.Key) bool {
 	return slices.ContainsFunc(w.Claims[s.ID], func(c crdt.Claim) bool { return c.Node == node })
 }
 
 // isStoppedByMinority reports whether the node of c stopped the replica because it sees too few
 // voters. Such a claim does not hold the slot: a node that sees the majority takes over, as from a
 // failed replica.
-func isStoppedByMinority(s *crdt.Spec, c crdt.Claim) bool {
-	return countsVoters(s) && s.Phase != crdt.PhaseStopped && c.Phase == crdt.ClaimStopped && !isRefused(c)
+func isStoppedByMinority(s *appspec.Spec, c crdt.Claim) bool {
+	return countsVoters(s) && s.Phase != appspec.PhaseStopped && c.Phase == crdt.ClaimStopped && !isRefused(c)
 }
 
 // mustHaltReason explains why the partition contract forbids running the replica of c here. It is
 // empty if the replica may run.
-func (p *planner) mustHaltReason(s *crdt.Spec, c crdt.Claim) string {
-	if s.Phase == crdt.PhaseStopped {
+func (p *planner) mustHaltReason(s *appspec.Spec, c crdt.Claim) string {
+	if s.Phase == appspec.PhaseStopped {
 		return ""
 	}
 	if vm, exists := p.VMs[VMID(c.Instance, c.Slot)]; exists && vm.Phase != VMStopped {
@@ -89,7 +90,7 @@ func Isolated(w World, self stmt.Key, vms map[string]VMStatus) []VM {
 		s := &w.Instances[i]
 		for _, c := range w.Claims[s.ID] {
 			id := VMID(c.Instance, c.Slot)
-			if c.Node == self && s.Partition == crdt.PartitionStopMinority && w.lostMajorityReason(s) != "" {
+			if c.Node == self && s.Partition == appspec.PartitionStopMinority && w.lostMajorityReason(s) != "" {
 				halt[id] = vms[id].Phase != "" && vms[id].Phase != VMStopped
 			}
 		}
@@ -107,14 +108,14 @@ func Isolated(w World, self stmt.Key, vms map[string]VMStatus) []VM {
 // haltForMinority stops the VM of a claim, and keeps its disk, until the node sees a majority
 // again. It leaves a fenced VM alone. That VM pauses when its lease ends, and resumes if no node
 // has taken over by the time the voters are back.
-func (p *planner) haltForMinority(s *crdt.Spec, c crdt.Claim, why string) {
+func (p *planner) haltForMinority(s *appspec.Spec, c crdt.Claim, why string) {
 	if c.Phase == crdt.ClaimFailed {
 		p.keepFailedClaim(c)
 		return
 	}
 	vm, exists := p.VMs[VMID(c.Instance, c.Slot)]
 	p.keep[c.Pack], p.keep[s.Pack] = true, true
-	if exists && vm.Fenced && vm.Phase != VMStopped && s.Partition == crdt.PartitionFence {
+	if exists && vm.Fenced && vm.Phase != VMStopped && s.Partition == appspec.PartitionFence {
 		p.requestLease(s, c)
 		p.retainVM(c, vm, codes.NoMajority, why)
 		if o := &p.out.Claims[len(p.out.Claims)-1]; o.Phase == crdt.ClaimUnhealthy {

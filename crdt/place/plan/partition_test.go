@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/stmt"
 )
 
@@ -49,7 +50,7 @@ func (c *cluster) outageOfVoters(except int) {
 
 func TestStopMinority(t *testing.T) {
 	ship := func(c *cluster, replicas int) {
-		c.shipWithContract(crdt.PartitionStopMinority, "web", replicas, 1, 2, 3)
+		c.shipWithContract(appspec.PartitionStopMinority, "web", replicas, 1, 2, 3)
 		c.run(10 * time.Second)
 	}
 	checkScenarios(t, []scenario{
@@ -89,7 +90,7 @@ func TestStopMinority(t *testing.T) {
 		}},
 		{"stop-minority-without-its-voters", 5, func(c *cluster) {
 			// The larger side has only one of three voters, so its size does not help.
-			c.shipWithContract(crdt.PartitionStopMinority, "web", 2, 1, 2, 3)
+			c.shipWithContract(appspec.PartitionStopMinority, "web", 2, 1, 2, 3)
 			c.run(10 * time.Second)
 			c.split([]int{1, 2}, []int{3, 4, 5})
 			c.run(40 * time.Second)
@@ -130,8 +131,8 @@ func TestStopMinority(t *testing.T) {
 // version.
 func TestContractsThatCannotBeKept(t *testing.T) {
 	for contract, want := range map[string]string{
-		crdt.PartitionStopMinority: "partition contract stop-minority needs voters, and none are signed",
-		"quorum":                   `partition contract "quorum" is not known to this version`,
+		appspec.PartitionStopMinority: "partition contract stop-minority needs voters, and none are signed",
+		"quorum":                      `partition contract "quorum" is not known to this version`,
 	} {
 		c := newCluster(3)
 		c.shipWithContract(contract, "web", 1)
@@ -149,7 +150,7 @@ func TestContractsThatCannotBeKept(t *testing.T) {
 // The status on a side that sees too few voters says so.
 func TestStatusOfTheMinority(t *testing.T) {
 	c := newCluster(3)
-	c.shipWithContract(crdt.PartitionStopMinority, "web", 1, 1, 2, 3)
+	c.shipWithContract(appspec.PartitionStopMinority, "web", 1, 1, 2, 3)
 	c.run(10 * time.Second)
 	c.split([]int{1}, []int{2, 3})
 	c.run(60 * time.Second)
@@ -166,7 +167,7 @@ func TestStatusOfTheMinority(t *testing.T) {
 // rest. Voters that it has not heard from yet do not count as dead.
 func TestIsolated(t *testing.T) {
 	w, s := world3()
-	s.Partition, s.Voters = crdt.PartitionStopMinority, []stmt.Key{{1}, {2}, {3}}
+	s.Partition, s.Voters = appspec.PartitionStopMinority, []stmt.Key{{1}, {2}, {3}}
 	w.Claims["web"] = []crdt.Claim{claimOf(1, 0, crdt.ClaimRunning, true)}
 	vms := map[string]VMStatus{"web-0": {Phase: VMRunning, Incarnation: "i"}, "other-0": {Phase: VMRunning}}
 	for _, tc := range []struct {

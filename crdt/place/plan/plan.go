@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/internal/codes"
 	"github.com/formthefog/formation/internal/lists"
@@ -33,7 +34,7 @@ type Input struct {
 	// Accepts reports whether an owner's instances may run here. nil accepts all owners.
 	Accepts func(owner stmt.Key) bool
 	// Refuses reports whether this node's operator refuses an instance, and why. It may be nil.
-	Refuses func(s *crdt.Spec) (reason string, refused bool)
+	Refuses func(s *appspec.Spec) (reason string, refused bool)
 	// TakeoverDelay is how long each rank waits for a dead node. Zero means DefaultTakeoverDelay.
 	TakeoverDelay time.Duration
 	// Hysteresis is how long the ranking must prefer another node before a running replica moves
@@ -329,7 +330,7 @@ func (p *planner) fetchPack(pack string, urgent bool) {
 	p.out.Fetch = append(p.out.Fetch, pack)
 }
 
-func (p *planner) planInstance(s *crdt.Spec) {
+func (p *planner) planInstance(s *appspec.Spec) {
 	all := s
 	s = activeSpec(s)
 	claims := p.World.Claims[s.ID]

@@ -10,6 +10,7 @@ import (
 	"pgregory.net/rapid"
 
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/internal/testing/golden"
 	"github.com/formthefog/formation/internal/testing/testtier"
@@ -88,9 +89,9 @@ func TestScenarios(t *testing.T) {
 		{"scale", 3, func(c *cluster) {
 			c.ship("web", 1, "p1")
 			c.run(10 * time.Second)
-			c.change("web", "scales to 3", func(s *crdt.Spec) { s.Replicas = 3 })
+			c.change("web", "scales to 3", func(s *appspec.Spec) { s.Replicas = 3 })
 			c.run(10 * time.Second)
-			c.change("web", "scales to 1", func(s *crdt.Spec) { s.Replicas = 1 })
+			c.change("web", "scales to 1", func(s *appspec.Spec) { s.Replicas = 1 })
 			c.run(10 * time.Second)
 		}},
 		{"rolling-update", 3, func(c *cluster) {
@@ -124,7 +125,7 @@ func TestScenarios(t *testing.T) {
 			holder := c.holder("web", 0)
 			disk := c.node(holder).vms[VMID("web", 0)]
 			c.fails["p1"] = true
-			c.change("web", "restarts, and its machine does not come up", func(s *crdt.Spec) { s.Restart++ })
+			c.change("web", "restarts, and its machine does not come up", func(s *appspec.Spec) { s.Restart++ })
 			c.run(2 * time.Minute)
 			c.fails["p1"], c.hangs[holder] = false, true
 			c.logf("its guest hangs in boot")
@@ -196,22 +197,22 @@ func TestScenarios(t *testing.T) {
 			if c.holder("web", 0) != 1 {
 				c.violate("the scenario needs web on the smaller node")
 			}
-			c.change("web", "wants 8 GiB of memory", func(s *crdt.Spec) { s.MemoryBytes = 8 << 30 })
+			c.change("web", "wants 8 GiB of memory", func(s *appspec.Spec) { s.MemoryBytes = 8 << 30 })
 			c.run(time.Minute)
 			if len(c.node(2).vms) > 0 {
 				c.violate("n2 begins with an empty disk while the data is on n1")
 			}
-			c.change("web", "wants 1 GiB", func(s *crdt.Spec) { s.MemoryBytes = 1 << 30 })
+			c.change("web", "wants 1 GiB", func(s *appspec.Spec) { s.MemoryBytes = 1 << 30 })
 			c.run(time.Minute)
 		}},
 		{"stop-and-start", 2, func(c *cluster) {
 			c.ship("web", 2, "p1")
 			c.run(10 * time.Second)
-			c.change("web", "stops", func(s *crdt.Spec) { s.Phase = crdt.PhaseStopped })
+			c.change("web", "stops", func(s *appspec.Spec) { s.Phase = appspec.PhaseStopped })
 			c.run(5 * time.Second)
-			c.change("web", "starts", func(s *crdt.Spec) { s.Phase = crdt.PhaseRunning })
+			c.change("web", "starts", func(s *appspec.Spec) { s.Phase = appspec.PhaseRunning })
 			c.run(20 * time.Second)
-			c.change("web", "restarts", func(s *crdt.Spec) { s.Restart++ })
+			c.change("web", "restarts", func(s *appspec.Spec) { s.Restart++ })
 			c.run(20 * time.Second)
 			c.remove("web")
 			c.run(2 * time.Second)
@@ -229,7 +230,7 @@ func TestScenarios(t *testing.T) {
 		{"size-out-of-bounds", 2, func(c *cluster) {
 			c.ship("web", 2, "p1")
 			c.run(10 * time.Second)
-			c.change("web", "wants 64 MiB", func(s *crdt.Spec) { s.MemoryBytes = 64 << 20 })
+			c.change("web", "wants 64 MiB", func(s *appspec.Spec) { s.MemoryBytes = 64 << 20 })
 			c.run(30 * time.Second)
 			for id := range 2 {
 				for _, vm := range c.node(id + 1).vms {
@@ -238,7 +239,7 @@ func TestScenarios(t *testing.T) {
 					}
 				}
 			}
-			c.change("web", "wants 1 GiB", func(s *crdt.Spec) { s.MemoryBytes = 1 << 30 })
+			c.change("web", "wants 1 GiB", func(s *appspec.Spec) { s.MemoryBytes = 1 << 30 })
 			c.run(30 * time.Second)
 		}},
 		{"disk-offered-shrinks", 3, func(c *cluster) {
@@ -286,9 +287,9 @@ func TestScenarios(t *testing.T) {
 			c.run(10 * time.Second)
 			c.ship("app", 2, "p1") // its ID comes first, but web runs
 			c.run(10 * time.Second)
-			c.change("web", "wants 1 GiB", func(s *crdt.Spec) { s.MemoryBytes = 1 << 30 })
+			c.change("web", "wants 1 GiB", func(s *appspec.Spec) { s.MemoryBytes = 1 << 30 })
 			c.run(10 * time.Second)
-			c.change("web", "wants 512 MiB", func(s *crdt.Spec) { s.MemoryBytes = 512 << 20 })
+			c.change("web", "wants 512 MiB", func(s *appspec.Spec) { s.MemoryBytes = 512 << 20 })
 			c.run(10 * time.Second)
 			c.remove("web")
 			c.run(20 * time.Second)
@@ -392,16 +393,16 @@ func TestAnyHistorySettles(t *testing.T) {
 			"drain":  func(t *rapid.T) { c.node(someNode()).reg.Draining = true },
 			"delete": func(t *rapid.T) { c.remove(rapid.SampledFrom(ids).Draw(t, "id")) },
 			"change": func(t *rapid.T) {
-				c.change(rapid.SampledFrom(ids).Draw(t, "id"), "changes", func(s *crdt.Spec) {
+				c.change(rapid.SampledFrom(ids).Draw(t, "id"), "changes", func(s *appspec.Spec) {
 					switch rapid.IntRange(0, 3).Draw(t, "what") {
 					case 0:
 						s.Restart++
 					case 1:
 						s.Recreate++
 					case 2:
-						s.Phase = crdt.PhaseStopped
+						s.Phase = appspec.PhaseStopped
 					case 3:
-						s.Phase = crdt.PhaseRunning
+						s.Phase = appspec.PhaseRunning
 					}
 				})
 			},
@@ -434,7 +435,7 @@ func TestChangeTakenBackMidway(t *testing.T) {
 	c := newCluster(3)
 	c.ship("web", 2, "p")
 	c.run(20 * time.Second)
-	c.change("web", "ships q", func(s *crdt.Spec) { s.Pack = "q"; s.NameDisk("q") })
+	c.change("web", "ships q", func(s *appspec.Spec) { s.Pack = "q"; s.NameDisk("q") })
 	began := false
 	for !began {
 		c.run(c.tick)
@@ -446,7 +447,7 @@ func TestChangeTakenBackMidway(t *testing.T) {
 			began = began || has && cl.Pack == "q" && cl.Phase == crdt.ClaimLaunching
 		}
 	}
-	c.change("web", "goes back to p", func(s *crdt.Spec) { s.Pack = "p"; s.NameDisk("p") })
+	c.change("web", "goes back to p", func(s *appspec.Spec) { s.Pack = "p"; s.NameDisk("p") })
 	for end := c.now + time.Minute; c.now < end; c.run(c.tick) {
 		if got := c.serving("web"); got[0] == 0 && got[1] == 0 {
 			t.Fatalf("nobody serves\n%s", c.log.String())
@@ -477,7 +478,7 @@ func checkTranscript(t *testing.T, name, got string) {
 func TestNobodyTakesOverInTheMomentOfReunion(t *testing.T) {
 	w, _ := world3()
 	s := &w.Instances[0]
-	s.Replicas, s.Partition, s.Voters = 1, crdt.PartitionStopMinority, []stmt.Key{{1}, {2}, {3}}
+	s.Replicas, s.Partition, s.Voters = 1, appspec.PartitionStopMinority, []stmt.Key{{1}, {2}, {3}}
 	halted, runs := claimOf(2, 0, crdt.ClaimStopped, false), claimOf(3, 0, crdt.ClaimRunning, true)
 	halted.Generation, runs.Generation = 1, 2
 	w.Claims[s.ID] = []crdt.Claim{halted, runs}

@@ -6,6 +6,7 @@ import (
 	"slices"
 
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/diskquota"
 	"github.com/formthefog/formation/crdt/place"
 	"github.com/formthefog/formation/crdt/stmt"
@@ -21,7 +22,7 @@ const (
 )
 
 type quotaShare struct {
-	spec  *crdt.Spec
+	spec  *appspec.Spec
 	slot  int
 	class int
 }
@@ -110,7 +111,7 @@ func (w World) quotaShares(owner stmt.Key) []quotaShare {
 		}
 		for slot := range s.Replicas {
 			now, claimed := class[slot]
-			if claimed && s.WhyUndone(newestClaim(w.Claims[s.ID], slot)) != "" && smallerFallback(s) != nil {
+			if claimed && newestClaim(w.Claims[s.ID], slot).WhyUndone(s) != "" && smallerFallback(s) != nil {
 				out = append(out, quotaShare{smallerFallback(s), slot, shareRuns})
 			} else if claimed {
 				out = append(out, quotaShare{s, slot, now})
@@ -163,7 +164,7 @@ func countNoun(n int, noun string) string {
 }
 
 // excessOf returns why a slot is over its owner's quota, or the zero value if it is not.
-func (p *planner) excessOf(s *crdt.Spec, slot int) quotaExcess {
+func (p *planner) excessOf(s *appspec.Spec, slot int) quotaExcess {
 	if p.quotas == nil {
 		p.quotas = map[stmt.Key]map[Slot]quotaExcess{}
 	}
@@ -175,7 +176,7 @@ func (p *planner) excessOf(s *crdt.Spec, slot int) quotaExcess {
 	return slots[Slot{s.ID, slot}]
 }
 
-func (p *planner) isWhollyOverQuota(s *crdt.Spec) bool {
+func (p *planner) isWhollyOverQuota(s *appspec.Spec) bool {
 	for slot := range s.Replicas {
 		if p.excessOf(s, slot).why == "" {
 			return false
@@ -188,7 +189,7 @@ func (p *planner) isWhollyOverQuota(s *crdt.Spec) bool {
 // VM, so a holder undoes a release that the quota refuses. The fallback then passes to the next holder.
 
 // markUndone notes in the claim of a copied replica that it stays with the fallback, if its VM runs that.
-func (p *planner) markUndone(s *crdt.Spec, c *crdt.Claim, why string) {
+func (p *planner) markUndone(s *appspec.Spec, c *crdt.Claim, why string) {
 	if previous, ok := s.Previous(); ok && s.HasCopies() && p.VMs[VMID(c.Instance, c.Slot)].runs(&previous) && p.mayRunPrevious(s) {
 		c.Release.Trial, c.Release.Undone, c.Release.Restart = s.Fallback.From, why, previous.Restart
 	}
@@ -196,7 +197,7 @@ func (p *planner) markUndone(s *crdt.Spec, c *crdt.Claim, why string) {
 
 // smallerFallback returns the fallback of a spec with copies, if it needs no more of anything. mayRunPrevious always
 // allows such a fallback, so a replica that has returned to it stays there.
-func smallerFallback(s *crdt.Spec) *crdt.Spec {
+func smallerFallback(s *appspec.Spec) *appspec.Spec {
 	if !s.HasCopies() {
 		return nil
 	}
@@ -209,9 +210,9 @@ func smallerFallback(s *crdt.Spec) *crdt.Spec {
 
 // quotaMoveRefusal explains why the holder cannot pass on a replica whose release the quota refuses, and that it could
 // not undo. The next holder would run that release. It is empty for all other replicas.
-func (p *planner) quotaMoveRefusal(s *crdt.Spec, c crdt.Claim) string {
+func (p *planner) quotaMoveRefusal(s *appspec.Spec, c crdt.Claim) string {
 	why := p.excessOf(s, c.Slot).why
-	if why == "" && s.WhyUndone(&c) == "" && p.Packs[s.Pack].State == Complete {
+	if why == "" && c.WhyUndone(s) == "" && p.Packs[s.Pack].State == Complete {
 		_, why = p.judgeKeptDisks(s, c)
 	}
 	if why == "" {

@@ -6,6 +6,7 @@ import (
 	"slices"
 
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/diskquota"
 	"github.com/formthefog/formation/crdt/place"
 	"github.com/formthefog/formation/crdt/stmt"
@@ -34,7 +35,7 @@ func newestClaim(claims []crdt.Claim, slot int) *crdt.Claim {
 }
 
 // reportDisks puts the sizes of this node's VMs into its claims on s, if a quota needs them.
-func (p *planner) reportDisks(s *crdt.Spec, claims []crdt.Claim) {
+func (p *planner) reportDisks(s *appspec.Spec, claims []crdt.Claim) {
 	for i := range claims {
 		c := &claims[i]
 		vm, exists := p.VMs[VMID(c.Instance, c.Slot)]
@@ -88,13 +89,13 @@ func describeAccount(a diskquota.Account) string {
 }
 
 // MostDisk returns the size that the owner's quota allows for the disk and volumes of a claimed slot.
-func (w World) MostDisk(s *crdt.Spec, slot int) (most uint64, bounded bool) {
+func (w World) MostDisk(s *appspec.Spec, slot int) (most uint64, bounded bool) {
 	if w.diskLimit(s.Owner) == 0 {
 		return 0, false
 	}
 	over, account := w.judgeQuota(s.Owner)
 	r := w.diskOf(quotaShare{s, slot, shareRuns})
-	if over[Slot{s.ID, slot}].why == "" && s.WhyUndone(newestClaim(w.Claims[s.ID], slot)) == "" {
+	if over[Slot{s.ID, slot}].why == "" && newestClaim(w.Claims[s.ID], slot).WhyUndone(s) == "" {
 		r.Has = r.Size() // the account has granted that
 	}
 	return account.Most(r), true
@@ -102,7 +103,7 @@ func (w World) MostDisk(s *crdt.Spec, slot int) (most uint64, bounded bool) {
 
 // keptDiskRefusal refuses a release that fits by its spec, but not with the larger disk or volumes that its VM keeps.
 // It reserves the room otherwise. The pack must be complete.
-func (p *planner) keptDiskRefusal(s *crdt.Spec, c *crdt.Claim) string {
+func (p *planner) keptDiskRefusal(s *appspec.Spec, c *crdt.Claim) string {
 	grown, why := p.judgeKeptDisks(s, *c)
 	if why != "" {
 		p.markUndone(s, c, why)
@@ -112,7 +113,7 @@ func (p *planner) keptDiskRefusal(s *crdt.Spec, c *crdt.Claim) string {
 }
 
 // judgeKeptDisks returns s with the size to which its release would enlarge a replica, and why that is over the quota.
-func (p *planner) judgeKeptDisks(s *crdt.Spec, c crdt.Claim) (grown *crdt.Spec, why string) {
+func (p *planner) judgeKeptDisks(s *appspec.Spec, c crdt.Claim) (grown *appspec.Spec, why string) {
 	vm := p.VMs[VMID(c.Instance, c.Slot)]
 	asks, volumes := place.Need(*s).Disk, p.Packs[s.Pack].VolumeBytes
 	disk := asks - min(asks, volumes)
@@ -134,7 +135,7 @@ func (p *planner) judgeKeptDisks(s *crdt.Spec, c crdt.Claim) (grown *crdt.Spec, 
 }
 
 // allowedStandbys returns how many standbys a slot may have within its owner's quota.
-func (p *planner) allowedStandbys(s *crdt.Spec, slot int) int {
+func (p *planner) allowedStandbys(s *appspec.Spec, slot int) int {
 	if p.standbyQuotas == nil {
 		p.standbyQuotas = map[stmt.Key]map[Slot]int{}
 	}

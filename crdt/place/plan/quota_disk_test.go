@@ -4,6 +4,7 @@ import (
 	"testing"
 
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 )
 
 // newQuotaSwarm runs db with a disk of 2 GiB and volumes of 8 GiB, under a quota of so many GiB.
@@ -19,14 +20,14 @@ func newQuotaSwarm(t *testing.T, quota uint64, standbys ...int) *copySwarm {
 // ship makes a release with a new disk. Sizes are in GiB.
 func (c *copySwarm) ship(pack string, disk, volumes uint64) {
 	c.hosts[1].packs[pack] = PackStatus{State: Complete, VolumeBytes: volumes << 30}
-	c.change(func(s *crdt.Spec) { s.Pack, s.DiskBytes = pack, (disk+volumes)<<30; s.NameDisk(pack) })
+	c.change(func(s *appspec.Spec) { s.Pack, s.DiskBytes = pack, (disk+volumes)<<30; s.NameDisk(pack) })
 	c.pass(0)
 }
 
 // withWeb returns the world with a further instance, which no node has claimed.
 func (c *copySwarm) withWeb(gib uint64) World {
 	w := c.world()
-	w.Instances = append(w.Instances, crdt.Spec{ID: "web", Name: "web", Owner: c.spec.Owner, Replicas: 1, Phase: crdt.PhaseRunning, DiskBytes: gib << 30})
+	w.Instances = append(w.Instances, appspec.Spec{ID: "web", Name: "web", Owner: c.spec.Owner, Replicas: 1, Phase: appspec.PhaseRunning, DiskBytes: gib << 30})
 	return w
 }
 
@@ -56,7 +57,7 @@ func TestVolumesThatASmallerReleaseKeepsCountAgainstTheQuota(t *testing.T) {
 	if got, want := c.hosts[1].out.Claims[0].Reason, reasonChangeRefused+"over its owner's quota: its disk and volumes never shrink, so they would have 16 GiB, and 12 GiB are allowed"; got != want {
 		t.Errorf("the reason is %q, want %q", got, want)
 	}
-	c.change(func(s *crdt.Spec) { s.Moves = map[int]crdt.Move{0: {ID: "m"}} })
+	c.change(func(s *appspec.Spec) { s.Moves = map[int]appspec.Move{0: {ID: "m"}} })
 	c.pass(0)
 	c.expectMove("failed: first ship a release that fits; the latest is over its owner's quota: its disk and volumes never shrink, so they would have 16 GiB, and 12 GiB are allowed")
 	c.ship("fits", 4, 1)
@@ -100,7 +101,7 @@ func TestTheReportOfCopiesNamesTheQuota(t *testing.T) {
 
 func TestAHostThatOverstatesADiskStopsNoOtherReplicaAndNoRelease(t *testing.T) {
 	c := newQuotaSwarm(t, 40, 2, 3)
-	c.change(func(s *crdt.Spec) { s.Restart++ })
+	c.change(func(s *appspec.Spec) { s.Restart++ })
 	w := c.withWeb(1)
 	w.Claims["web"] = []crdt.Claim{{Node: c.key(3), Instance: "web", Phase: crdt.ClaimRunning, Disk: 1 << 47}}
 	if over, standbys := w.overQuota(c.spec.Owner), w.standbyQuota(c.spec.Owner)[db0]; len(over) > 0 || standbys != 1 {

@@ -11,6 +11,7 @@ import (
 	"pgregory.net/rapid"
 
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/place"
 	"github.com/formthefog/formation/crdt/stmt"
 )
@@ -23,12 +24,12 @@ func quotaWorld(t *rapid.T) (World, stmt.Quota) {
 	q.Memory, q.Disk = uint64(bound("memory", 8))<<30, uint64(bound("disk", 40))<<30
 	w := World{Claims: map[string][]crdt.Claim{}, Quota: func(stmt.Key) (stmt.Quota, bool) { return q, true }}
 	for i := range rapid.IntRange(0, 6).Draw(t, "n") {
-		s := crdt.Spec{
+		s := appspec.Spec{
 			ID: string(rune('a' + i)), Owner: stmt.Key{99}, Pack: "p", Generation: 2, Replicas: rapid.IntRange(0, 4).Draw(t, "replicas"),
-			Phase: crdt.PhaseRunning, VCPU: rapid.IntRange(0, 3).Draw(t, "vcpu"), MemoryBytes: rapid.Uint64Range(1, 4).Draw(t, "GiB") << 29,
+			Phase: appspec.PhaseRunning, VCPU: rapid.IntRange(0, 3).Draw(t, "vcpu"), MemoryBytes: rapid.Uint64Range(1, 4).Draw(t, "GiB") << 29,
 		}
 		if rapid.IntRange(0, 5).Draw(t, "stopped") == 0 {
-			s.Phase = crdt.PhaseStopped
+			s.Phase = appspec.PhaseStopped
 		}
 		w.Instances = append(w.Instances, s)
 		for slot := range s.Replicas {
@@ -62,7 +63,7 @@ func TestQuotaHolds(t *testing.T) {
 		got := slotsWithinQuota(w)
 		var sum stmt.Quota
 		instances := map[string]bool{}
-		specs := map[string]*crdt.Spec{}
+		specs := map[string]*appspec.Spec{}
 		for i := range w.Instances {
 			specs[w.Instances[i].ID] = &w.Instances[i]
 		}
@@ -102,7 +103,7 @@ func TestQuotaHolds(t *testing.T) {
 			t.Fatalf("shuffled claims give %v, want %v", again, got)
 		}
 		more := w
-		more.Instances = append([]crdt.Spec{{ID: "A", Owner: stmt.Key{99}, Replicas: 4, Phase: crdt.PhaseRunning}}, w.Instances...)
+		more.Instances = append([]appspec.Spec{{ID: "A", Owner: stmt.Key{99}, Replicas: 4, Phase: appspec.PhaseRunning}}, w.Instances...)
 		for i := range more.Instances {
 			more.Instances[i].Replicas++
 		}

@@ -5,6 +5,7 @@ import (
 	"slices"
 
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/place"
 	"github.com/formthefog/formation/crdt/stmt"
 )
@@ -34,12 +35,12 @@ func (r *Ranks) Field(nodes []crdt.Node) *place.Field {
 
 // rankedNodes yields the positions in w.Nodes of the nodes that may run s and pass able, best
 // first.
-func (w World) rankedNodes(s *crdt.Spec, able func(n *crdt.Node) bool) iter.Seq[int] {
+func (w World) rankedNodes(s *appspec.Spec, able func(n *crdt.Node) bool) iter.Seq[int] {
 	return w.rankingField().Order(*s, w.eligibleFilter(s, able))
 }
 
 // rankForSlot returns place.Rank of the nodes that may run s and pass able.
-func (w World) rankForSlot(s *crdt.Spec, slot int, able func(n *crdt.Node) bool, held map[stmt.Key]int) []stmt.Key {
+func (w World) rankForSlot(s *appspec.Spec, slot int, able func(n *crdt.Node) bool, held map[stmt.Key]int) []stmt.Key {
 	return w.rankingField().Rank(*s, slot, w.eligibleFilter(s, able), held)
 }
 
@@ -52,7 +53,7 @@ func (w World) rankingField() *place.Field {
 
 // eligibleFilter returns a filter, by position, for the nodes that accept s, may run it and pass
 // able.
-func (w World) eligibleFilter(s *crdt.Spec, able func(n *crdt.Node) bool) func(i int) bool {
+func (w World) eligibleFilter(s *appspec.Spec, able func(n *crdt.Node) bool) func(i int) bool {
 	return func(i int) bool {
 		n := &w.Nodes[i]
 		return w.MayRun(s, n.Key) && Welcomes(n.Labels, s) && able(n)

@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/place"
 	"github.com/formthefog/formation/internal/codes"
 )
@@ -27,7 +28,7 @@ type Attempt struct {
 
 // planVM plans the VM of a claim that this node keeps, and updates the claim with the VM's state.
 // It returns false, and so gives up the slot, if there is no VM and no room for one.
-func (p *planner) planVM(s *crdt.Spec, claims []crdt.Claim, c crdt.Claim) bool {
+func (p *planner) planVM(s *appspec.Spec, claims []crdt.Claim, c crdt.Claim) bool {
 	trial := p.judgeTrial(s, claims, c)
 	c.Release.Stranded, c.Release.DiskOn = trial.Stranded, trial.DiskOn
 	if c.Release.Trial != trial.Trial {
@@ -41,7 +42,7 @@ func (p *planner) planVM(s *crdt.Spec, claims []crdt.Claim, c crdt.Claim) bool {
 	if trial.Trial != 0 {
 		p.keep[s.Fallback.Pack] = true
 	}
-	if c.Release.Undone == "" || s.Phase == crdt.PhaseStopped {
+	if c.Release.Undone == "" || s.Phase == appspec.PhaseStopped {
 		return p.planRelease(s, claims, c)
 	}
 	previous, _ := s.Previous()
@@ -66,7 +67,7 @@ func (p *planner) planVM(s *crdt.Spec, claims []crdt.Claim, c crdt.Claim) bool {
 }
 
 // judgeTrial returns the state of the trial of s in the replica of c.
-func (p *planner) judgeTrial(s *crdt.Spec, claims []crdt.Claim, c crdt.Claim) (r crdt.ReleaseState) {
+func (p *planner) judgeTrial(s *appspec.Spec, claims []crdt.Claim, c crdt.Claim) (r crdt.ReleaseState) {
 	if !s.HasFallback() {
 		return r
 	}
@@ -94,10 +95,10 @@ func (p *planner) judgeTrial(s *crdt.Spec, claims []crdt.Claim, c crdt.Claim) (r
 	case r.Undone != "":
 	case !tried.runs(s): // do not try what has failed elsewhere
 		r.Undone = whyUndoneElsewhere(s, claims)
-		r.Conflict = slices.ContainsFunc(claims, func(o crdt.Claim) bool { return o.Release.Conflict && s.WhyUndone(&o) != "" })
+		r.Conflict = slices.ContainsFunc(claims, func(o crdt.Claim) bool { return o.Release.Conflict && o.WhyUndone(s) != "" })
 	case vm.runs(s) && vm.ReadyAt != 0:
 		return crdt.ReleaseState{}
-	case tried.ReadyAt == 0 && !tried.Serves && s.Phase != crdt.PhaseStopped:
+	case tried.ReadyAt == 0 && !tried.Serves && s.Phase != appspec.PhaseStopped:
 		r.Undone = p.failureOf(s, c, tried, s.Fallback.Within())
 		r.Conflict = r.Undone != "" && tried.Why.Code == codes.Conflict
 	}
@@ -108,7 +109,7 @@ func (p *planner) judgeTrial(s *crdt.Spec, claims []crdt.Claim, c crdt.Claim) (r
 }
 
 // runs reports whether the VM was started for the release of s.
-func (vm VMStatus) runs(s *crdt.Spec) bool {
+func (vm VMStatus) runs(s *appspec.Spec) bool {
 	return vm.Incarnation == Incarnation(s, s.Pack) && vm.Restart == RestartToken(s)
 }
 
@@ -118,11 +119,11 @@ func (vm VMStatus) isInCrashLoop() bool {
 
 // inheritsTrial reports whether a new replica has the release on trial: it replaces one that had,
 // or the release is undone and ready nowhere.
-func inheritsTrial(s *crdt.Spec, claims []crdt.Claim, c crdt.Claim) bool {
+func inheritsTrial(s *appspec.Spec, claims []crdt.Claim, c crdt.Claim) bool {
 	if last := lastOtherClaim(claims, c); last != nil {
-		return s.IsOnTrial(last)
+		return last.IsOnTrial(s)
 	}
-	return whyUndoneElsewhere(s, claims) != "" && !slices.ContainsFunc(claims, func(o crdt.Claim) bool { return o.Ready && !s.IsOnTrial(&o) })
+	return whyUndoneElsewhere(s, claims) != "" && !slices.ContainsFunc(claims, func(o crdt.Claim) bool { return o.Ready && !o.IsOnTrial(s) })
 }
 
 // lastOtherClaim returns the latest claim of another node on the slot of c, or nil.
@@ -135,15 +136,15 @@ func lastOtherClaim(claims []crdt.Claim, c crdt.Claim) (last *crdt.Claim) {
 	return last
 }
 
-func whyUndoneElsewhere(s *crdt.Spec, claims []crdt.Claim) (why string) {
+func whyUndoneElsewhere(s *appspec.Spec, claims []crdt.Claim) (why string) {
 	for i := range claims {
-		why = max(why, s.WhyUndone(&claims[i])) // the claims come in any order
+		why = max(why, claims[i].WhyUndone(s)) // the claims come in any order
 	}
 	return why
 }
 
 // failureOf returns why a VM that was never ready has failed for good, or "" while it may succeed.
-func (p *planner) failureOf(s *crdt.Spec, c crdt.Claim, vm VMStatus, within time.Duration) string {
+func (p *planner) failureOf(s *appspec.Spec, c crdt.Claim, vm VMStatus, within time.Duration) string {
 	switch {
 	case vm.Phase == VMFailed:
 		return cmp.Or(vm.Reason, "its VM failed")
@@ -161,7 +162,7 @@ func (p *planner) failureOf(s *crdt.Spec, c crdt.Claim, vm VMStatus, within time
 
 // mayRunPrevious reports whether the fallback of s keeps the size limits and its owner's quota. The
 // owner could otherwise get any size by signing it as a fallback.
-func (p *planner) mayRunPrevious(s *crdt.Spec) bool {
+func (p *planner) mayRunPrevious(s *appspec.Spec) bool {
 	previous, _ := s.Previous()
 	need := place.Need(*s)
 	return place.OutOfBounds(previous) == "" && (maxResources(need, place.Need(previous)) == need || p.World.fitsQuota(&previous))
@@ -169,7 +170,7 @@ func (p *planner) mayRunPrevious(s *crdt.Spec) bool {
 
 // fitsQuota reports whether an owner would be within the quota if an instance had the size of s. The
 // owner's other instances count with their fallbacks, if they run those.
-func (w World) fitsQuota(s *crdt.Spec) bool {
+func (w World) fitsQuota(s *appspec.Spec) bool {
 	if _, bounded := w.quotaOf(s.Owner); !bounded {
 		return true
 	}
@@ -186,13 +187,13 @@ func (w World) fitsQuota(s *crdt.Spec) bool {
 }
 
 // MayUndo reports whether some slot of s has yet to become ready with a release that has a fallback.
-func (w World) MayUndo(s *crdt.Spec) bool {
+func (w World) MayUndo(s *appspec.Spec) bool {
 	claims := w.Claims[s.ID]
 	isBetweenHolders := slices.ContainsFunc(w.Copies[s.ID], func(c crdt.Claim) bool {
 		return c.Copy.Trial.Trial != 0 && c.Copy.Trial.Trial == s.Fallback.From && s.HasFallback() &&
 			!slices.ContainsFunc(claims, func(o crdt.Claim) bool { return o.Slot == c.Slot })
 	})
 	return isBetweenHolders || slices.ContainsFunc(claims, func(c crdt.Claim) bool {
-		return s.IsOnTrial(&c) && !slices.ContainsFunc(claims, func(o crdt.Claim) bool { return o.Slot == c.Slot && o.Ready && !s.IsOnTrial(&o) })
+		return c.IsOnTrial(s) && !slices.ContainsFunc(claims, func(o crdt.Claim) bool { return o.Slot == c.Slot && o.Ready && !o.IsOnTrial(s) })
 	})
 }

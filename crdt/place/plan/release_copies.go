@@ -4,6 +4,7 @@ import (
 	"fmt"
 
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/stmt"
 )
 
@@ -12,7 +13,7 @@ import (
 // over earlier stays with the new release: the previous one would start on an empty disk.
 
 // previousDisk returns the disk of the fallback of s, or "" if the release has no other disk to return to.
-func previousDisk(s *crdt.Spec) string {
+func previousDisk(s *appspec.Spec) string {
 	previous, ok := s.Previous()
 	if !ok || Incarnation(&previous, previous.Pack) == Incarnation(s, s.Pack) {
 		return ""
@@ -21,18 +22,18 @@ func previousDisk(s *crdt.Spec) string {
 }
 
 // noteDiskInUse sets Release.HasPrevious in the holder's planned claim. wanted are its planned VMs.
-func (p *planner) noteDiskInUse(s *crdt.Spec, c *crdt.Claim, wanted []VM) {
+func (p *planner) noteDiskInUse(s *appspec.Spec, c *crdt.Claim, wanted []VM) {
 	disk, r := previousDisk(s), &c.Release
 	vm := p.VMs[VMID(c.Instance, c.Slot)]
 	isInUse := r.HasPrevious || vm.Incarnation == disk && (r.Undone == "" || vm.StartedAt != 0)
-	r.HasPrevious = disk != "" && s.IsOnTrial(c) && isInUse && (len(wanted) == 0 || wanted[0].Incarnation == disk)
+	r.HasPrevious = disk != "" && c.IsOnTrial(s) && isInUse && (len(wanted) == 0 || wanted[0].Incarnation == disk)
 }
 
 // awaitsTrial reports whether a move of the holder's replica would leave behind a disk that its trial
 // may need. The trial of a stopped replica has no end, and neither has the return to a VM that fails.
-func (p *planner) awaitsTrial(s *crdt.Spec, c crdt.Claim) bool {
-	cannotReturn := s.WhyUndone(&c) != "" && p.VMs[VMID(c.Instance, c.Slot)].Phase == VMFailed
-	return previousDisk(s) != "" && s.IsOnTrial(&c) && !c.Release.HasPrevious && s.Phase != crdt.PhaseStopped && !cannotReturn
+func (p *planner) awaitsTrial(s *appspec.Spec, c crdt.Claim) bool {
+	cannotReturn := c.WhyUndone(s) != "" && p.VMs[VMID(c.Instance, c.Slot)].Phase == VMFailed
+	return previousDisk(s) != "" && c.IsOnTrial(s) && !c.Release.HasPrevious && s.Phase != appspec.PhaseStopped && !cannotReturn
 }
 
 // lastTrial returns the crdt.Copy.Trial of a standby.
@@ -85,12 +86,12 @@ func inheritRelease(role *slotRole, c crdt.Claim, holder stmt.Key) (r crdt.Relea
 }
 
 // isStranded reports whether the replica of c has yet to become ready with a release that it cannot undo.
-func isStranded(s *crdt.Spec, c *crdt.Claim) bool {
+func isStranded(s *appspec.Spec, c *crdt.Claim) bool {
 	return c.Release.Stranded != 0 && c.Release.Stranded == s.Fallback.From && s.HasFallback()
 }
 
 // whyNotUndone completes the status of a replica that is not ready. It is empty unless the replica is stranded.
-func (w World) whyNotUndone(s *crdt.Spec, c crdt.Claim) string {
+func (w World) whyNotUndone(s *appspec.Spec, c crdt.Claim) string {
 	if !isStranded(s, &c) {
 		return ""
 	}

@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/stmt"
 )
 
@@ -15,7 +16,7 @@ func newTrial(t *testing.T) *copySwarm {
 	c.spec.Pack, c.spec.Disk = firstPack, "one"
 	c.start(2, 3)
 	previous := c.spec
-	c.change(func(s *crdt.Spec) {
+	c.change(func(s *appspec.Spec) {
 		s.Pack, s.Disk, c.notReady = secondPack, "two", "two"
 		if err := s.SetFallback(&previous, nil, time.Minute); err != nil {
 			t.Fatal(err)

@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/internal/codes"
 )
@@ -30,12 +31,12 @@ func newReleaseHost(t *testing.T, volumes bool) *releaseHost {
 	if volumes {
 		labels[VolumesLabel] = VolumesKept
 	}
-	spec := crdt.Spec{ID: "web", Name: "web", Owner: stmt.Key{99}, Pack: firstPack, Disk: "one", Replicas: 1, Phase: crdt.PhaseRunning, Generation: 1,
+	spec := appspec.Spec{ID: "web", Name: "web", Owner: stmt.Key{99}, Pack: firstPack, Disk: "one", Replicas: 1, Phase: appspec.PhaseRunning, Generation: 1,
 		Labels: labels, VCPU: 1, MemoryBytes: 1 << 30, DiskBytes: 5 << 30}
 	h := &releaseHost{t: t, in: Input{Now: time.Hour, Self: stmt.Key{1}, MayStartBeside: true, VMs: map[string]VMStatus{},
 		Packs: map[string]PackStatus{firstPack: {State: Complete}, secondPack: {State: Complete}},
 		World: World{
-			Instances: []crdt.Spec{spec}, Claims: map[string][]crdt.Claim{}, MayRun: func(*crdt.Spec, stmt.Key) bool { return true },
+			Instances: []appspec.Spec{spec}, Claims: map[string][]crdt.Claim{}, MayRun: func(*appspec.Spec, stmt.Key) bool { return true },
 			Nodes: []crdt.Node{{Key: stmt.Key{1}, Labels: labels, Total: crdt.Resources{CPUs: 4, Memory: 4 << 30, Disk: 100 << 30}}},
 		}}}
 	h.pass(time.Minute)
@@ -44,10 +45,10 @@ func newReleaseHost(t *testing.T, volumes bool) *releaseHost {
 	return h
 }
 
-func (h *releaseHost) spec() *crdt.Spec  { return &h.in.World.Instances[0] }
-func (h *releaseHost) claim() crdt.Claim { return h.out.Claims[0] }
+func (h *releaseHost) spec() *appspec.Spec { return &h.in.World.Instances[0] }
+func (h *releaseHost) claim() crdt.Claim   { return h.out.Claims[0] }
 
-func (h *releaseHost) release(fallback bool, change ...func(*crdt.Spec)) {
+func (h *releaseHost) release(fallback bool, change ...func(*appspec.Spec)) {
 	s, previous := h.spec(), *h.spec()
 	s.Pack, s.Disk = secondPack, "two"
 	for _, c := range change {
@@ -253,7 +254,7 @@ func TestVMsRunSideBySideOnlyIfTheyCan(t *testing.T) {
 		"the node lacks memory": func(h *releaseHost) { h.in.World.Nodes[0].Total.Memory = 3 << 29 },
 		"an older guest would not know the next VM": func(h *releaseHost) {
 			db := *h.spec()
-			db.ID, db.Phase = "x-db", crdt.PhaseStopped
+			db.ID, db.Phase = "x-db", appspec.PhaseStopped
 			h.in.World.Instances = append(h.in.World.Instances, db)
 			h.in.World.Claims[db.ID] = []crdt.Claim{{Node: stmt.Key{2}, Instance: db.ID, MeshKey: "key"}}
 		},
@@ -274,7 +275,7 @@ func TestVMsRunSideBySideOnlyIfTheyCan(t *testing.T) {
 func TestStoppedVMOfTheOwnerDoesNotPreventTwoVMs(t *testing.T) {
 	h := newReleaseHost(t, false)
 	db := *h.spec()
-	db.ID, db.Phase = "x-db", crdt.PhaseStopped
+	db.ID, db.Phase = "x-db", appspec.PhaseStopped
 	h.in.World.Instances = append(h.in.World.Instances, db)
 	h.in.World.Claims[db.ID] = []crdt.Claim{{Node: stmt.Key{2}, Instance: db.ID, MeshKey: "key", Phase: crdt.ClaimStopped}}
 	h.release(true)
@@ -321,7 +322,7 @@ func TestTakeoverRunsTheReleaseThatServed(t *testing.T) {
 func TestFallbackGivesNoMoreThanTheQuota(t *testing.T) {
 	for quota, disk := range map[uint64]string{1 << 30: "one", 1 << 29: "two"} {
 		h := newReleaseHost(t, true)
-		h.release(true, func(s *crdt.Spec) { s.MemoryBytes = 1 << 28 })
+		h.release(true, func(s *appspec.Spec) { s.MemoryBytes = 1 << 28 })
 		h.in.World.Quota = func(stmt.Key) (stmt.Quota, bool) { return stmt.Quota{Memory: quota}, true }
 		h.newest(crashes(crashLoopRestarts))
 		if got := h.in.VMs["web-0"].Incarnation; got != disk {
@@ -334,7 +335,7 @@ func TestChangeByAnOlderFormEndsTheFallback(t *testing.T) {
 	h := newReleaseHost(t, true)
 	h.release(true)
 	h.newest(becomesReady)
-	h.release(false, func(s *crdt.Spec) { s.Restart++ })
+	h.release(false, func(s *appspec.Spec) { s.Restart++ })
 	h.newest(crashes(crashLoopRestarts))
 	h.want(Failure, codes.Exited, "two")
 }

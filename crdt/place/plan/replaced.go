@@ -2,6 +2,7 @@ package plan
 
 import (
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/stmt"
 )
 
@@ -11,7 +12,7 @@ const FloorStride = 1 << 20
 
 // Replaced returns the dead node whose slot c has taken, or the zero key. startedEmpty is true if that node has files of
 // the replica which the node of c did not get. Both end when the dead node returns or is removed.
-func Replaced(s *crdt.Spec, claims []crdt.Claim, c crdt.Claim, isDead func(stmt.Key) bool) (node stmt.Key, startedEmpty bool) {
+func Replaced(s *appspec.Spec, claims []crdt.Claim, c crdt.Claim, isDead func(stmt.Key) bool) (node stmt.Key, startedEmpty bool) {
 	if isDead(c.Node) {
 		return node, false
 	}
@@ -30,6 +31,6 @@ func Replaced(s *crdt.Spec, claims []crdt.Claim, c crdt.Claim, isDead func(stmt.
 
 // hasOnlyCopy reports whether the disk of a claim may have files that a takeover leaves behind. A replica with volumes
 // is never taken over without them. For even generations, see takeback.go.
-func hasOnlyCopy(s *crdt.Spec, c crdt.Claim) bool {
+func hasOnlyCopy(s *appspec.Spec, c crdt.Claim) bool {
 	return hasStarted(c) && c.Copy == nil && !KeepsData(s.Labels, s.Env) && (!hasSingleReplica(s) || c.Generation%2 == 1)
 }

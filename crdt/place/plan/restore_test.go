@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/internal/codes"
 )
@@ -13,9 +14,9 @@ import (
 // A replica is pinned to its node from the moment that its data is there, and not before.
 func TestRestoredReplicaStaysWithItsData(t *testing.T) {
 	self, labels := stmt.Key{1}, map[string]string{VolumesLabel: VolumesKept}
-	spec := crdt.Spec{
-		ID: "db", Name: "db", Owner: stmt.Key{99}, Pack: "p", Replicas: 1, Phase: crdt.PhaseRunning, Generation: 1, Labels: labels,
-		VCPU: 1, MemoryBytes: 512 << 20, DiskBytes: 5 << 30, Restores: map[int]crdt.Restore{0: {ID: "r1", Command: "form restore f"}},
+	spec := appspec.Spec{
+		ID: "db", Name: "db", Owner: stmt.Key{99}, Pack: "p", Replicas: 1, Phase: appspec.PhaseRunning, Generation: 1, Labels: labels,
+		VCPU: 1, MemoryBytes: 512 << 20, DiskBytes: 5 << 30, Restores: map[int]appspec.Restore{0: {ID: "r1", Command: "form restore f"}},
 	}
 	for _, tc := range []struct {
 		name, secrets string
@@ -30,10 +31,10 @@ func TestRestoredReplicaStaysWithItsData(t *testing.T) {
 	} {
 		tc.vm.Incarnation, tc.vm.Restart = Incarnation(&spec, "p"), RestartToken(&spec)
 		w := World{
-			Instances: []crdt.Spec{spec},
+			Instances: []appspec.Spec{spec},
 			Nodes:     []crdt.Node{{Key: self, Labels: labels, Total: crdt.Resources{CPUs: 4, Memory: 4 << 30, Disk: 100 << 30}}},
 			Claims:    map[string][]crdt.Claim{"db": {{Node: self, Instance: "db", Owner: spec.Owner, Generation: 1, Phase: crdt.ClaimLaunching, Pack: "p", SpecGeneration: 1}}},
-			MayRun:    func(*crdt.Spec, stmt.Key) bool { return true },
+			MayRun:    func(*appspec.Spec, stmt.Key) bool { return true },
 		}
 		out := Plan(Input{Now: time.Hour, Self: self, World: w, Packs: map[string]PackStatus{"p": {State: Complete}},
 			VMs: map[string]VMStatus{VMID("db", 0): tc.vm}, Secrets: map[string]string{"db": tc.secrets}})
@@ -44,21 +45,21 @@ func TestRestoredReplicaStaysWithItsData(t *testing.T) {
 }
 
 func TestEndOfAHoldRestartsTheReplicaButEndOfARestoreDoesNot(t *testing.T) {
-	plain := RestartToken(&crdt.Spec{})
-	if RestartToken(&crdt.Spec{HeldFor: []string{"DB"}}) == plain {
+	plain := RestartToken(&appspec.Spec{})
+	if RestartToken(&appspec.Spec{HeldFor: []string{"DB"}}) == plain {
 		t.Error("a held guest would not restart to run its app")
 	}
-	if RestartToken(&crdt.Spec{Restores: map[int]crdt.Restore{0: {ID: "r1"}}}) != plain {
+	if RestartToken(&appspec.Spec{Restores: map[int]appspec.Restore{0: {ID: "r1"}}}) != plain {
 		t.Error("a restored replica would boot a second time")
 	}
 }
 
 func (c *copySwarm) orderRestoreOfLostData() {
-	c.change(func(s *crdt.Spec) { s.Restores = map[int]crdt.Restore{0: {ID: "r1"}} })
+	c.change(func(s *appspec.Spec) { s.Restores = map[int]appspec.Restore{0: {ID: "r1"}} })
 	c.expect(0, "")
 	c.expect(time.Hour, "") // a key that may only deploy can sign that much
-	c.change(func(s *crdt.Spec) {
-		s.Takeovers = map[int]crdt.Takeover{0: {Node: s.Owner, Era: 1, Restore: "r1", Floor: 1 << 20}}
+	c.change(func(s *appspec.Spec) {
+		s.Takeovers = map[int]appspec.Takeover{0: {Node: s.Owner, Era: 1, Restore: "r1", Floor: 1 << 20}}
 	})
 	c.pass(0)
 }
@@ -79,7 +80,7 @@ func TestARestoreReplacesCopiesOnDeadOrRemovedNodes(t *testing.T) {
 func TestAReturningNodeKeepsItsReplicaOnlyUntilTheRestoreHasItsData(t *testing.T) {
 	for _, isRestored := range []bool{false, true} {
 		c := newCopySwarm(t, 2)
-		c.spec.Replicate, c.spec.Labels[VolumesLabel] = crdt.ReplicateOff, VolumesKept
+		c.spec.Replicate, c.spec.Labels[VolumesLabel] = appspec.ReplicateOff, VolumesKept
 		c.node(1).Labels[VolumesLabel], c.node(2).Labels[VolumesLabel] = VolumesKept, VolumesKept
 		c.expect(0, "n1: running")
 		c.kill(1)
@@ -104,7 +105,7 @@ func TestAReturningNodeKeepsItsReplicaOnlyUntilTheRestoreHasItsData(t *testing.T
 func TestAStoppedReplicaIsClaimedOnlyForARestore(t *testing.T) {
 	c := newCopySwarm(t, 2)
 	c.start()
-	c.change(func(s *crdt.Spec) { s.Phase = crdt.PhaseStopped })
+	c.change(func(s *appspec.Spec) { s.Phase = appspec.PhaseStopped })
 	c.pass(0)
 	c.kill(1)
 	c.orderRestoreOfLostData()

@@ -5,14 +5,15 @@ import (
 	"time"
 
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/stmt"
 )
 
 // No VM starts while secrets of its instance are missing, and a running VM keeps running.
 func TestReplicaWithoutItsSecrets(t *testing.T) {
 	self := stmt.Key{1}
-	spec := crdt.Spec{
-		ID: "web", Name: "web", Owner: stmt.Key{99}, Pack: "p2", Replicas: 1, Phase: crdt.PhaseRunning, Generation: 2,
+	spec := appspec.Spec{
+		ID: "web", Name: "web", Owner: stmt.Key{99}, Pack: "p2", Replicas: 1, Phase: appspec.PhaseRunning, Generation: 2,
 		VCPU: 1, MemoryBytes: 512 << 20, DiskBytes: 5 << 30,
 	}
 	id, inc, token := VMID("web", 0), Incarnation(&spec, "p2"), RestartToken(&spec)
@@ -38,12 +39,12 @@ func TestReplicaWithoutItsSecrets(t *testing.T) {
 		in := Input{
 			Now: time.Hour, Self: self, Packs: map[string]PackStatus{"p2": {State: Complete}}, VMs: map[string]VMStatus{},
 			World: World{
-				Instances: []crdt.Spec{spec},
+				Instances: []appspec.Spec{spec},
 				Nodes:     []crdt.Node{{Key: self, Total: crdt.Resources{CPUs: 4, Memory: 4 << 30, Disk: 100 << 30}}},
 				Claims: map[string][]crdt.Claim{"web": {{
 					Node: self, Instance: "web", Owner: spec.Owner, Generation: 1, Phase: crdt.ClaimRunning, Pack: "p2", SpecGeneration: 1,
 				}}},
-				MayRun: func(*crdt.Spec, stmt.Key) bool { return true },
+				MayRun: func(*appspec.Spec, stmt.Key) bool { return true },
 			},
 		}
 		if tc.secrets != "" {
@@ -76,8 +77,8 @@ func TestReplicaWithoutItsSecrets(t *testing.T) {
 
 // Keeps is true only for the holder of a slot.
 func TestKeeps(t *testing.T) {
-	spec := crdt.Spec{ID: "web", Name: "web", Replicas: 1, Phase: crdt.PhaseRunning, VCPU: 1, MemoryBytes: 512 << 20, DiskBytes: 5 << 30}
-	w := World{MayRun: func(_ *crdt.Spec, k stmt.Key) bool { return k[0] != 4 }, Dead: map[stmt.Key]time.Duration{{3}: 1}}
+	spec := appspec.Spec{ID: "web", Name: "web", Replicas: 1, Phase: appspec.PhaseRunning, VCPU: 1, MemoryBytes: 512 << 20, DiskBytes: 5 << 30}
+	w := World{MayRun: func(_ *appspec.Spec, k stmt.Key) bool { return k[0] != 4 }, Dead: map[stmt.Key]time.Duration{{3}: 1}}
 	for n := byte(1); n <= 5; n++ {
 		w.Nodes = append(w.Nodes, crdt.Node{Key: stmt.Key{n}, Total: crdt.Resources{CPUs: 4, Memory: 4 << 30, Disk: 100 << 30}})
 	}
@@ -109,8 +110,8 @@ func TestKeeps(t *testing.T) {
 
 // A node that claims every slot of an instance, with the highest generations, holds only one.
 func TestNodeKeepsOneSlotOfAnInstance(t *testing.T) {
-	spec := crdt.Spec{ID: "web", Name: "web", Replicas: 3, Phase: crdt.PhaseRunning, VCPU: 1, MemoryBytes: 512 << 20, DiskBytes: 5 << 30}
-	w := World{MayRun: func(*crdt.Spec, stmt.Key) bool { return true }, Claims: map[string][]crdt.Claim{}}
+	spec := appspec.Spec{ID: "web", Name: "web", Replicas: 3, Phase: appspec.PhaseRunning, VCPU: 1, MemoryBytes: 512 << 20, DiskBytes: 5 << 30}
+	w := World{MayRun: func(*appspec.Spec, stmt.Key) bool { return true }, Claims: map[string][]crdt.Claim{}}
 	for n := byte(1); n <= 4; n++ {
 		w.Nodes = append(w.Nodes, crdt.Node{Key: stmt.Key{n}, Total: crdt.Resources{CPUs: 4, Memory: 4 << 30, Disk: 100 << 30}})
 	}

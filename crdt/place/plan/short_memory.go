@@ -2,6 +2,7 @@ package plan
 
 import (
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/place"
 	"github.com/formthefog/formation/crdt/stmt"
 )
@@ -17,7 +18,7 @@ const (
 func IsShortOfMemory(labels map[string]string) bool { return labels[MemoryLabel] == MemoryShort }
 
 // withBorrowed returns what a replica or a copy of s with the size r counts for an operator's limits.
-func withBorrowed(s *crdt.Spec, r crdt.Resources) crdt.Resources {
+func withBorrowed(s *appspec.Spec, r crdt.Resources) crdt.Resources {
 	need := place.Need(*s)
 	if r.Memory > 0 && s.Sleeps() {
 		r.CPUs, r.Memory = max(r.CPUs, need.CPUs), max(r.Memory, need.Memory)
@@ -29,7 +30,7 @@ func withBorrowed(s *crdt.Spec, r crdt.Resources) crdt.Resources {
 
 // couldLendAll reports whether a node has room for all that a replica may borrow. A replica that left for a
 // smaller node would only take the shortage along.
-func (p *planner) couldLendAll(s *crdt.Spec, k stmt.Key) bool {
+func (p *planner) couldLendAll(s *appspec.Spec, k stmt.Key) bool {
 	n := p.World.nodeRecord(k)
 	return n != nil && p.usedBy(k).Memory+place.Need(*s).Memory <= n.Total.Memory
 }

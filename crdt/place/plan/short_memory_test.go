@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/stmt"
 )
 
@@ -19,7 +20,7 @@ func TestBorrowedMemoryCountsForQuotasAndOperatorsLimits(t *testing.T) {
 			limit(c)
 			c.ship("web", 1, "p")
 			c.run(ranBefore)
-			c.change("web", "borrows", func(s *crdt.Spec) { s.SetMemory(2<<30, 1536<<20) })
+			c.change("web", "borrows", func(s *appspec.Spec) { s.SetMemory(2<<30, 1536<<20) })
 			c.run(time.Minute)
 			if _, reason := Status(c.world(c.node(1)), new(c.specs["web"])); !strings.Contains(reason, want) {
 				t.Errorf("after %v with a stated size, the status is %q; want %q", ranBefore, reason, want)
@@ -47,7 +48,7 @@ func TestNodeThatIsShortOfMemoryKeepsItsReplicasAndGetsNoMore(t *testing.T) {
 
 func TestANodeTakesSleepersWhileItHasRoomToWakeOne(t *testing.T) {
 	n := &crdt.Node{Total: crdt.Resources{CPUs: 1, Memory: 2 << 30, Disk: 1 << 40}}
-	for want, s := range map[int]*crdt.Spec{4: {Sleep: 10, Partition: crdt.PartitionFence}, 49: {Sleep: 10}} {
+	for want, s := range map[int]*appspec.Spec{4: {Sleep: 10, Partition: appspec.PartitionFence}, 49: {Sleep: 10}} {
 		s.MemoryBytes = 512 << 20
 		used, count := crdt.Resources{}, 0
 		for ; noRoomReason(n, used, s) == ""; count++ {

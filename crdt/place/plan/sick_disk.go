@@ -4,6 +4,7 @@ import (
 	"slices"
 
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/internal/codes"
 )
@@ -64,6 +65,6 @@ func (w World) isHolderSick(d copiedSlot) bool {
 
 // isPausedByDisk reports whether a replica without volumes or copies waits for its node's disk. Another node then
 // runs it, and its own node takes it back as after a death; see takeback.go.
-func (w World) isPausedByDisk(s *crdt.Spec, c crdt.Claim) bool {
+func (w World) isPausedByDisk(s *appspec.Spec, c crdt.Claim) bool {
 	return c.Phase == crdt.ClaimUnhealthy && w.isUnwritable(c.Node) && c.Why().Code == codes.Paused && isRunnable(s) && !countsVoters(s) && !w.isPinnedByVolumes(s, c)
 }

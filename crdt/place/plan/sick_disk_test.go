@@ -5,6 +5,7 @@ import (
 	"time"
 
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/place"
 )
 
@@ -64,7 +65,7 @@ func TestAStandbyOfAnotherArchitectureKeepsTheDataAndNeverRunsIt(t *testing.T) {
 func TestTheCopiesOfAReplicaThatIsScaledAwayExpire(t *testing.T) {
 	c := newCopySwarm(t, 3)
 	c.start(2, 3)
-	c.change(func(s *crdt.Spec) { s.Replicas = 0 })
+	c.change(func(s *appspec.Spec) { s.Replicas = 0 })
 	c.expect(0, "")
 	c.expect(scaledAwayRetention-time.Second, "")
 	c.expect(time.Second, "n1: hold off")

@@ -5,6 +5,7 @@ import (
 	"slices"
 
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/place"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/internal/lists"
@@ -21,7 +22,7 @@ func (w World) nodeRecord(k stmt.Key) *crdt.Node {
 // mustLeave reports whether the node of c should hand the slot over, because the node is draining
 // or the spec excludes it. Once the replica has started, the node's capacity is ignored: a larger
 // node would have to begin with an empty disk.
-func (w World) mustLeave(s *crdt.Spec, c crdt.Claim) bool {
+func (w World) mustLeave(s *appspec.Spec, c crdt.Claim) bool {
 	n := w.nodeRecord(c.Node)
 	if n != nil && w.isPinnedByVolumes(s, c) {
 		return false
@@ -36,7 +37,7 @@ func (w World) mustLeave(s *crdt.Spec, c crdt.Claim) bool {
 }
 
 // holdsSlot reports whether c keeps other nodes from claiming its slot.
-func (w World) holdsSlot(s *crdt.Spec, c crdt.Claim) bool {
+func (w World) holdsSlot(s *appspec.Spec, c crdt.Claim) bool {
 	return !w.isDead(c.Node) && c.Phase != crdt.ClaimFailed && c.Phase != crdt.ClaimDraining && !isStoppedByMinority(s, c) && !w.isPausedByDisk(s, c) && !w.mustLeave(s, c)
 }
 
@@ -44,7 +45,7 @@ func (w World) holdsSlot(s *crdt.Spec, c crdt.Claim) bool {
 // generation wins, then the best rank. A claim with a lower generation was superseded while its
 // node was away. If a node claims several slots of an instance, only its lowest counts. For a copied
 // slot, only the claim of the newest record's holder counts.
-func (w World) slotHolders(s *crdt.Spec, claims []crdt.Claim, slot int) []crdt.Claim {
+func (w World) slotHolders(s *appspec.Spec, claims []crdt.Claim, slot int) []crdt.Claim {
 	if d := w.copiedSlot(s, slot); d.exists() {
 		return lists.Filter(claims, func(c crdt.Claim) bool {
 			return c.Slot == slot && c.Node == d.holder && !w.isDead(c.Node) && c.Phase != crdt.ClaimFailed && c.Phase != crdt.ClaimDraining
@@ -70,14 +71,14 @@ func (w World) slotHolders(s *crdt.Spec, claims []crdt.Claim, slot int) []crdt.C
 	return out
 }
 
-func (w World) holdsLowerSlot(s *crdt.Spec, claims []crdt.Claim, c crdt.Claim) bool {
+func (w World) holdsLowerSlot(s *appspec.Spec, claims []crdt.Claim, c crdt.Claim) bool {
 	return slices.ContainsFunc(claims, func(o crdt.Claim) bool {
 		return o.Node == c.Node && o.Slot < c.Slot && w.holdsSlot(s, o)
 	})
 }
 
 // Keeps reports whether node is the holder of a slot of s. All nodes with this view agree.
-func (w World) Keeps(s *crdt.Spec, node stmt.Key) bool {
+func (w World) Keeps(s *appspec.Spec, node stmt.Key) bool {
 	claims := w.Claims[s.ID]
 	return slices.ContainsFunc(claims, func(c crdt.Claim) bool {
 		if c.Node != node || c.Slot >= s.Replicas {
@@ -89,7 +90,7 @@ func (w World) Keeps(s *crdt.Spec, node stmt.Key) bool {
 }
 
 // candidateNodes returns the nodes that may run s, ignoring their free capacity.
-func (w World) candidateNodes(s *crdt.Spec) []place.Candidate {
+func (w World) candidateNodes(s *appspec.Spec) []place.Candidate {
 	out := make([]place.Candidate, 0, len(w.Nodes))
 	for i := range w.Nodes {
 		n := &w.Nodes[i]
@@ -102,12 +103,12 @@ func (w World) candidateNodes(s *crdt.Spec) []place.Candidate {
 
 // isOutdatedFailure reports whether c failed at an older spec. Such a failure no longer excludes
 // its node.
-func isOutdatedFailure(s *crdt.Spec, c crdt.Claim) bool {
+func isOutdatedFailure(s *appspec.Spec, c crdt.Claim) bool {
 	return c.Phase == crdt.ClaimFailed && c.SpecGeneration < s.Generation
 }
 
 // acceptsOwner reports whether this node's operator lets s run here.
-func (p *planner) acceptsOwner(s *crdt.Spec) bool {
+func (p *planner) acceptsOwner(s *appspec.Spec) bool {
 	_, refused := p.refusalOf(s)
 	return !refused && (p.Accepts == nil || p.Accepts(s.Owner))
 }

@@ -4,11 +4,12 @@ import (
 	"slices"
 
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/stmt"
 )
 
 // planSpare keeps a copy of the pack of s on this node, if it is one of the instance's spares.
-func (p *planner) planSpare(s *crdt.Spec, claims []crdt.Claim, runs bool) {
+func (p *planner) planSpare(s *appspec.Spec, claims []crdt.Claim, runs bool) {
 	if runs || p.self == nil || !p.acceptsOwner(s) || unsupportedReason(s) != "" || p.isWhollyOverQuota(s) {
 		return
 	}
@@ -41,7 +42,7 @@ func (p *planner) fetchSparePack(pack string) {
 // instance with one replica, these are its spares; otherwise no node could take over when its host
 // dies. Instances with more replicas have no standbys: the replicas' nodes get the secrets from
 // each other. The standbys of copied slots come in addition.
-func (w World) Standbys(s *crdt.Spec) []stmt.Key {
+func (w World) Standbys(s *appspec.Spec) []stmt.Key {
 	if activeSpec(s).Replicas != 1 {
 		return w.allCopyStandbys(s)
 	}
@@ -50,7 +51,7 @@ func (w World) Standbys(s *crdt.Spec) []stmt.Key {
 
 // NeedsRelease reports whether a node runs s or stands by for it, and so may have its packs and its variables. A claim
 // on another node's slot does not count.
-func (w World) NeedsRelease(s *crdt.Spec, node stmt.Key) bool {
+func (w World) NeedsRelease(s *appspec.Spec, node stmt.Key) bool {
 	claims := w.Claims[s.ID]
 	isUnopposed := func(c crdt.Claim) bool {
 		return c.Node == node && c.Slot < s.Replicas && len(w.slotHolders(s, claims, c.Slot)) == 0
@@ -63,7 +64,7 @@ func (w World) NeedsRelease(s *crdt.Spec, node stmt.Key) bool {
 // survives the machine that built or shipped it. There are min(replicas, eligible − replicas) of
 // them. They are the next in rank, so the node that takes over has nothing to fetch. Under fence
 // they are the standbys. If slots have copies, only the nodes with those can take them over.
-func (w World) spareNodes(s *crdt.Spec, claims []crdt.Claim) []stmt.Key {
+func (w World) spareNodes(s *appspec.Spec, claims []crdt.Claim) []stmt.Key {
 	if standbys := w.allCopyStandbys(s); len(standbys) > 0 {
 		return standbys
 	}
@@ -71,7 +72,7 @@ func (w World) spareNodes(s *crdt.Spec, claims []crdt.Claim) []stmt.Key {
 	// needed.
 	everybody := w.rankedNodes(s, func(*crdt.Node) bool { return true })
 	run, spare := s.Replicas, s.Replicas
-	if s.Partition == crdt.PartitionFence {
+	if s.Partition == appspec.PartitionFence {
 		run, spare = 1, max(s.Replicas-1, 1)
 	}
 	n := len(firstN(everybody, run+spare)) - run

@@ -7,6 +7,7 @@ import (
 	"strings"
 
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/place"
 	"github.com/formthefog/formation/internal/codes"
 )
@@ -26,19 +27,19 @@ const (
 //     or each guest has switched itself off.
 //   - FAILURE: no replica serves and nothing is left to try, or a change cannot be rolled out.
 //   - PENDING: anything else.
-func Status(w World, s *crdt.Spec) (word, reason string) {
+func Status(w World, s *appspec.Spec) (word, reason string) {
 	word, reason, _ = StatusWithCode(w, s)
 	return word, reason
 }
 
 // StatusWithCode is Status with the code of the reason. If the reason quotes a replica's, the code is
 // that replica's too.
-func StatusWithCode(w World, s *crdt.Spec) (word, reason string, code codes.Code) {
+func StatusWithCode(w World, s *appspec.Spec) (word, reason string, code codes.Code) {
 	s = activeSpec(s)
 	if r := unsupportedReason(s); r != "" {
 		return Failure, r, codes.Unsupported
 	}
-	if s.Phase == crdt.PhaseStopped {
+	if s.Phase == appspec.PhaseStopped {
 		return stoppedStatus(w, s)
 	}
 	if why := place.OutOfBounds(*s); why != "" {
@@ -87,7 +88,7 @@ func withSeparator(separator, text string) string {
 	return separator + text
 }
 
-func stoppedStatus(w World, s *crdt.Spec) (string, string, codes.Code) {
+func stoppedStatus(w World, s *appspec.Spec) (string, string, codes.Code) {
 	for _, c := range w.Claims[s.ID] {
 		if !w.isDead(c.Node) && c.Phase != crdt.ClaimStopped && c.Phase != crdt.ClaimFailed {
 			if c.Why().Code == codes.AwaitsData && replacesLostData(s, c) {
@@ -127,7 +128,7 @@ type slotSummary struct {
 
 // missingReason explains why replicas are missing. It names every cause that needs a remedy of its
 // own. nobody is as in shortageReason.
-func (t slotSummary) missingReason(w World, s *crdt.Spec, nobody string) cause {
+func (t slotSummary) missingReason(w World, s *appspec.Spec, nobody string) cause {
 	if t.broken.text == "" {
 		return w.shortageReason(s, nobody)
 	}
@@ -142,7 +143,7 @@ func (t slotSummary) missingReason(w World, s *crdt.Spec, nobody string) cause {
 	return cause{cmp.Or(t.quota.code, t.broken.code), text}
 }
 
-func (t slotSummary) readyPrefix(s *crdt.Spec) string {
+func (t slotSummary) readyPrefix(s *appspec.Spec) string {
 	return fmt.Sprintf("%d of %d replicas ready: ", t.ready, s.Replicas)
 }
 
@@ -172,7 +173,7 @@ func (w World) WithoutStale(claims []crdt.Claim) []crdt.Claim {
 	return out
 }
 
-func (w World) summarizeSlots(s *crdt.Spec) slotSummary {
+func (w World) summarizeSlots(s *appspec.Spec) slotSummary {
 	// A node's World has its own claims even if they no longer count for any other node.
 	claims := slices.DeleteFunc(slices.Clone(w.WithoutStale(w.Claims[s.ID])), func(c crdt.Claim) bool { return w.HasLostVouch(s, c.Node) })
 	var t slotSummary
@@ -194,7 +195,7 @@ func (w World) summarizeSlots(s *crdt.Spec) slotSummary {
 		refusal := strings.TrimPrefix(best.Reason, reasonChangeRefused)
 		node, stranded := w.deadVolumeHolder(s, claims, slot)
 		awaited := w.awaitedTakeover(s, slot)
-		undone := s.WhyUndone(&best)
+		undone := best.WhyUndone(s)
 		if undone != "" {
 			first(&t.undone, codes.Undone, "the release was undone, because it failed: %s", undone)
 		}
@@ -279,7 +280,7 @@ func (w World) summarizeSlots(s *crdt.Spec) slotSummary {
 
 // displayedClaim returns the claim that represents a slot: one that serves, else the holder's, else
 // the latest failed one.
-func (w World) displayedClaim(s *crdt.Spec, claims []crdt.Claim, slot int) (best crdt.Claim, ok bool) {
+func (w World) displayedClaim(s *appspec.Spec, claims []crdt.Claim, slot int) (best crdt.Claim, ok bool) {
 	for _, c := range claims {
 		if c.Slot == slot && c.Ready && !w.isDead(c.Node) && (!ok || c.SpecGeneration > best.SpecGeneration) {
 			best, ok = c, true
@@ -301,7 +302,7 @@ func (w World) displayedClaim(s *crdt.Spec, claims []crdt.Claim, slot int) (best
 
 // shortageReason explains why no further node can run a replica. nobody is "no node" or "no other
 // node". Nodes that the spec allows, but that lack capacity, are listed first.
-func (w World) shortageReason(s *crdt.Spec, nobody string) cause {
+func (w World) shortageReason(s *appspec.Spec, nobody string) cause {
 	if s.GPU != "" && !slices.ContainsFunc(w.Nodes, func(n crdt.Node) bool { return n.GPU != "" }) {
 		return cause{codes.NoNode, "no node offers a GPU; remove the GPU line from the Formfile, and ship again"}
 	}

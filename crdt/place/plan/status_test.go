@@ -7,17 +7,18 @@ import (
 	"time"
 
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/internal/codes"
 )
 
 // world3 has three equal nodes and one instance of two replicas.
-func world3() (World, *crdt.Spec) {
+func world3() (World, *appspec.Spec) {
 	w := World{
 		Claims: map[string][]crdt.Claim{}, Dead: map[stmt.Key]time.Duration{},
-		MayRun: func(*crdt.Spec, stmt.Key) bool { return true },
-		Instances: []crdt.Spec{{
-			ID: "web", Name: "web", Owner: stmt.Key{99}, Pack: "p1", Generation: 3, Replicas: 2, Phase: crdt.PhaseRunning,
+		MayRun: func(*appspec.Spec, stmt.Key) bool { return true },
+		Instances: []appspec.Spec{{
+			ID: "web", Name: "web", Owner: stmt.Key{99}, Pack: "p1", Generation: 3, Replicas: 2, Phase: appspec.PhaseRunning,
 			VCPU: 1, MemoryBytes: 1 << 30, DiskBytes: 1 << 30,
 		}},
 	}
@@ -38,58 +39,58 @@ func TestStatus(t *testing.T) {
 	for _, tc := range []struct {
 		name   string
 		claims []crdt.Claim
-		change func(w *World, s *crdt.Spec)
+		change func(w *World, s *appspec.Spec)
 		word   string
 		reason string // contained
 	}{
 		{"nothing yet", nil, nil, Pending, "0 of 2 replicas ready: replica 0 waits for a node"},
 		{"one replica is fetching", []crdt.Claim{claimOf(1, 0, running, true), claimOf(2, 1, crdt.ClaimFetching, false)}, nil, Pending, "replica 1 is fetching"},
 		{"all ready", []crdt.Claim{claimOf(1, 0, running, true), claimOf(2, 1, running, true)}, nil, Success, ""},
-		{"a node short", []crdt.Claim{claimOf(1, 0, running, true)}, func(w *World, _ *crdt.Spec) {
+		{"a node short", []crdt.Claim{claimOf(1, 0, running, true)}, func(w *World, _ *appspec.Spec) {
 			w.Nodes = w.Nodes[:1]
 		}, Success, "1 of 2 replicas ready: no other node is available"},
-		{"the other replicas do not fit", []crdt.Claim{claimOf(1, 0, running, true)}, func(w *World, _ *crdt.Spec) {
+		{"the other replicas do not fit", []crdt.Claim{claimOf(1, 0, running, true)}, func(w *World, _ *appspec.Spec) {
 			w.Nodes[1].Total.Memory, w.Nodes[2].Labels = 1, map[string]string{AcceptLabel: "keys:"}
 		}, Success, "does not accept this owner's instances"},
 		{"one replica failed and another node can run it", []crdt.Claim{claimOf(1, 0, running, true), claimOf(2, 1, failed, false)}, nil, Pending, "replica 1 waits for a node"},
-		{"failed everywhere", []crdt.Claim{claimOf(1, 0, failed, false), claimOf(2, 1, failed, false), claimOf(3, 0, failed, false)}, func(_ *World, _ *crdt.Spec) {}, Failure, "replica 0 failed: no reason given"},
-		{"unhealthy from the start", []crdt.Claim{claimOf(1, 0, crdt.ClaimUnhealthy, false), claimOf(2, 1, crdt.ClaimUnhealthy, false)}, func(w *World, _ *crdt.Spec) {
+		{"failed everywhere", []crdt.Claim{claimOf(1, 0, failed, false), claimOf(2, 1, failed, false), claimOf(3, 0, failed, false)}, func(_ *World, _ *appspec.Spec) {}, Failure, "replica 0 failed: no reason given"},
+		{"unhealthy from the start", []crdt.Claim{claimOf(1, 0, crdt.ClaimUnhealthy, false), claimOf(2, 1, crdt.ClaimUnhealthy, false)}, func(w *World, _ *appspec.Spec) {
 			w.Claims["web"][0].Reason = "exit code 1"
 		}, Failure, "replica 0 is unhealthy: exit code 1"},
 		{"one replica serves and one is unhealthy", []crdt.Claim{claimOf(1, 0, running, true), claimOf(2, 1, crdt.ClaimUnhealthy, false)}, nil, Success, "1 of 2 replicas ready: replica 1 is unhealthy"},
-		{"node died, not taken over yet", []crdt.Claim{claimOf(1, 0, running, true), claimOf(2, 1, running, true)}, func(w *World, _ *crdt.Spec) {
+		{"node died, not taken over yet", []crdt.Claim{claimOf(1, 0, running, true), claimOf(2, 1, running, true)}, func(w *World, _ *appspec.Spec) {
 			w.Dead[stmt.Key{2}] = 1 * time.Second
 		}, Pending, "replica 1 waits for a node"},
-		{"no node at all fits", nil, func(_ *World, s *crdt.Spec) { s.MemoryBytes = 200_000 << 20 }, Failure, "no node is eligible: "},
-		{"no node has the label", nil, func(_ *World, s *crdt.Spec) { s.Labels = map[string]string{"disk": "ssd"} }, Failure, "label disk=ssd missing"},
-		{"rollout under way", []crdt.Claim{claimOf(1, 0, running, true), claimOf(2, 1, running, true)}, func(_ *World, s *crdt.Spec) {
+		{"no node at all fits", nil, func(_ *World, s *appspec.Spec) { s.MemoryBytes = 200_000 << 20 }, Failure, "no node is eligible: "},
+		{"no node has the label", nil, func(_ *World, s *appspec.Spec) { s.Labels = map[string]string{"disk": "ssd"} }, Failure, "label disk=ssd missing"},
+		{"rollout under way", []crdt.Claim{claimOf(1, 0, running, true), claimOf(2, 1, running, true)}, func(_ *World, s *appspec.Spec) {
 			s.Generation = 4
 		}, Pending, "replica 0 waits for its turn"},
-		{"rollout stuck", []crdt.Claim{claimOf(1, 0, failed, false), claimOf(2, 1, running, true)}, func(w *World, s *crdt.Spec) {
+		{"rollout stuck", []crdt.Claim{claimOf(1, 0, failed, false), claimOf(2, 1, running, true)}, func(w *World, s *appspec.Spec) {
 			w.Nodes = w.Nodes[:2]
 			s.Generation = 4
 			w.Claims["web"][0].SpecGeneration, w.Claims["web"][0].Reason = 4, "boom"
 		}, Failure, "cannot be rolled out: replica 0 failed: boom"},
-		{"the previous release failed and the next has not begun", []crdt.Claim{claimOf(1, 0, crdt.ClaimUnhealthy, false), claimOf(2, 1, crdt.ClaimUnhealthy, false)}, func(w *World, s *crdt.Spec) {
+		{"the previous release failed and the next has not begun", []crdt.Claim{claimOf(1, 0, crdt.ClaimUnhealthy, false), claimOf(2, 1, crdt.ClaimUnhealthy, false)}, func(w *World, s *appspec.Spec) {
 			s.Generation = 4
 			w.Claims["web"][0].Reason = "entrypoint exited with code 3"
 		}, Pending, "replica 0 on " + stmt.Key{1}.Short() + " is about to restart for the latest change"},
-		{"the previous release fails until the next pack arrives", []crdt.Claim{claimOf(1, 0, crdt.ClaimUnhealthy, false), claimOf(2, 1, running, true)}, func(w *World, s *crdt.Spec) {
+		{"the previous release fails until the next pack arrives", []crdt.Claim{claimOf(1, 0, crdt.ClaimUnhealthy, false), claimOf(2, 1, running, true)}, func(w *World, s *appspec.Spec) {
 			s.Generation = 4
 			w.Claims["web"][0].Reason = reasonFetchesNext + ": 3 of 8 MiB"
 		}, Pending, "fetches its next pack: 3 of 8 MiB"},
-		{"the previous release failed and the change is refused", []crdt.Claim{claimOf(1, 0, crdt.ClaimUnhealthy, false), claimOf(2, 1, running, true)}, func(w *World, s *crdt.Spec) {
+		{"the previous release failed and the change is refused", []crdt.Claim{claimOf(1, 0, crdt.ClaimUnhealthy, false), claimOf(2, 1, running, true)}, func(w *World, s *appspec.Spec) {
 			s.Generation = 4
 			w.Claims["web"][0].Reason = reasonChangeRefused + "no room"
 		}, Failure, "cannot be rolled out: replica 0 on " + stmt.Key{1}.Short() + ": no room"},
-		{"all replicas serve and one has a full disk", []crdt.Claim{claimOf(1, 0, running, true), claimOf(2, 1, running, true)}, func(w *World, _ *crdt.Spec) {
+		{"all replicas serve and one has a full disk", []crdt.Claim{claimOf(1, 0, running, true), claimOf(2, 1, running, true)}, func(w *World, _ *appspec.Spec) {
 			w.Claims["web"][1].Reason = "its disk is full"
 		}, Success, "replica 1: its disk is full"},
-		{"stopped", []crdt.Claim{claimOf(1, 0, crdt.ClaimStopped, false)}, func(_ *World, s *crdt.Spec) { s.Phase = crdt.PhaseStopped }, Success, "stopped"},
-		{"stopping", []crdt.Claim{claimOf(1, 0, running, false)}, func(_ *World, s *crdt.Spec) { s.Phase = crdt.PhaseStopped }, Pending, "replica 0 is stopping"},
-		{"fence without voters", nil, func(_ *World, s *crdt.Spec) { s.Partition = "fence" }, Failure, "fence needs voters"},
-		{"sizes out of bounds", nil, func(_ *World, s *crdt.Spec) { s.VCPU = -1 }, Failure, "-1 vCPUs, allowed are 1 to 128"},
-		{"critical key", nil, func(_ *World, s *crdt.Spec) { s.Critical = []string{"x"} }, Failure, "does not know: x"},
+		{"stopped", []crdt.Claim{claimOf(1, 0, crdt.ClaimStopped, false)}, func(_ *World, s *appspec.Spec) { s.Phase = appspec.PhaseStopped }, Success, "stopped"},
+		{"stopping", []crdt.Claim{claimOf(1, 0, running, false)}, func(_ *World, s *appspec.Spec) { s.Phase = appspec.PhaseStopped }, Pending, "replica 0 is stopping"},
+		{"fence without voters", nil, func(_ *World, s *appspec.Spec) { s.Partition = "fence" }, Failure, "fence needs voters"},
+		{"sizes out of bounds", nil, func(_ *World, s *appspec.Spec) { s.VCPU = -1 }, Failure, "-1 vCPUs, allowed are 1 to 128"},
+		{"critical key", nil, func(_ *World, s *appspec.Spec) { s.Critical = []string{"x"} }, Failure, "does not know: x"},
 	} {
 		t.Run(tc.name, func(t *testing.T) {
 			w, s := world3()
@@ -112,19 +113,19 @@ func TestStatus(t *testing.T) {
 
 // Status and Plan agree: no node claims an instance that no node may run.
 func TestNobodyClaimsWhatMayNotRun(t *testing.T) {
-	for name, change := range map[string]func(w *World, s *crdt.Spec){
-		"operators": func(w *World, _ *crdt.Spec) { w.MayRun = func(*crdt.Spec, stmt.Key) bool { return false } },
-		"accept":    func(w *World, _ *crdt.Spec) { w.Nodes[0].Labels = map[string]string{AcceptLabel: "keys:"} },
-		"memory":    func(_ *World, s *crdt.Spec) { s.MemoryBytes = 3 << 30 },
-		"cpus":      func(_ *World, s *crdt.Spec) { s.VCPU = 3 },
-		"region":    func(_ *World, s *crdt.Spec) { s.Region = "mars" },
-		"gpu":       func(_ *World, s *crdt.Spec) { s.GPU = "H100" },
-		"draining":  func(w *World, _ *crdt.Spec) { w.Nodes[0].Draining = true },
-		"stopped":   func(_ *World, s *crdt.Spec) { s.Phase = crdt.PhaseStopped },
-		"fence":     func(_ *World, s *crdt.Spec) { s.Partition = "fence" },
-		"critical":  func(_ *World, s *crdt.Spec) { s.Critical = []string{"x"} },
-		"no size":   func(w *World, s *crdt.Spec) { s.MemoryBytes, w.Nodes[0].Total.Memory = 0, 500<<20 },
-		"negative":  func(_ *World, s *crdt.Spec) { s.VCPU = -1 << 40 },
+	for name, change := range map[string]func(w *World, s *appspec.Spec){
+		"operators": func(w *World, _ *appspec.Spec) { w.MayRun = func(*appspec.Spec, stmt.Key) bool { return false } },
+		"accept":    func(w *World, _ *appspec.Spec) { w.Nodes[0].Labels = map[string]string{AcceptLabel: "keys:"} },
+		"memory":    func(_ *World, s *appspec.Spec) { s.MemoryBytes = 3 << 30 },
+		"cpus":      func(_ *World, s *appspec.Spec) { s.VCPU = 3 },
+		"region":    func(_ *World, s *appspec.Spec) { s.Region = "mars" },
+		"gpu":       func(_ *World, s *appspec.Spec) { s.GPU = "H100" },
+		"draining":  func(w *World, _ *appspec.Spec) { w.Nodes[0].Draining = true },
+		"stopped":   func(_ *World, s *appspec.Spec) { s.Phase = appspec.PhaseStopped },
+		"fence":     func(_ *World, s *appspec.Spec) { s.Partition = "fence" },
+		"critical":  func(_ *World, s *appspec.Spec) { s.Critical = []string{"x"} },
+		"no size":   func(w *World, s *appspec.Spec) { s.MemoryBytes, w.Nodes[0].Total.Memory = 0, 500<<20 },
+		"negative":  func(_ *World, s *appspec.Spec) { s.VCPU = -1 << 40 },
 	} {
 		w, s := world3()
 		w.Nodes = w.Nodes[:1]
@@ -186,20 +187,20 @@ func TestFreeCapacity(t *testing.T) {
 	node := crdt.Node{Total: crdt.Resources{CPUs: 4, Memory: 1 << 30, Disk: 10 << 30}}
 	used := crdt.Resources{CPUs: 2, Memory: 768 << 20, Disk: 9 << 30}
 	for _, tc := range []struct {
-		spec crdt.Spec
+		spec appspec.Spec
 		want string
 	}{
-		{crdt.Spec{VCPU: 14, MemoryBytes: 256 << 20, DiskBytes: 1 << 30}, ""},
-		{crdt.Spec{VCPU: 15}, "its CPUs are taken"},
-		{crdt.Spec{VCPU: 1, MemoryBytes: 257 << 20}, "its memory is taken"},
-		{crdt.Spec{VCPU: 1, MemoryBytes: 256 << 20, DiskBytes: 1<<30 + 1}, "its disk is taken"},
-		{crdt.Spec{}, "its memory is taken"}, // an empty spec has the default size
+		{appspec.Spec{VCPU: 14, MemoryBytes: 256 << 20, DiskBytes: 1 << 30}, ""},
+		{appspec.Spec{VCPU: 15}, "its CPUs are taken"},
+		{appspec.Spec{VCPU: 1, MemoryBytes: 257 << 20}, "its memory is taken"},
+		{appspec.Spec{VCPU: 1, MemoryBytes: 256 << 20, DiskBytes: 1<<30 + 1}, "its disk is taken"},
+		{appspec.Spec{}, "its memory is taken"}, // an empty spec has the default size
 	} {
 		if got := noRoomReason(&node, used, &tc.spec); got != tc.want {
 			t.Errorf("%+v: %q, want %q", tc.spec, got, tc.want)
 		}
 	}
-	if node.Full = true; !strings.Contains(noRoomReason(&node, crdt.Resources{}, &crdt.Spec{VCPU: 1, MemoryBytes: 1, DiskBytes: 1}), "budget") {
+	if node.Full = true; !strings.Contains(noRoomReason(&node, crdt.Resources{}, &appspec.Spec{VCPU: 1, MemoryBytes: 1, DiskBytes: 1}), "budget") {
 		t.Error("a node whose budget is full has room")
 	}
 	w, s := world3()
@@ -232,7 +233,7 @@ func TestStrayVMsAreKeptForADay(t *testing.T) {
 		}
 	}
 	known := w
-	known.Instances = []crdt.Spec{gone}
+	known.Instances = []appspec.Spec{gone}
 	in.Timers = Remember(known, in.Self, in.VMs)
 	if out := Plan(in); len(out.VMs) != 0 {
 		t.Errorf("a VM of a deleted instance is kept: %+v", out.VMs)

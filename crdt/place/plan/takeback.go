@@ -5,6 +5,7 @@ import (
 	"time"
 
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 )
 
 // An instance with one replica has its data on one node. If that node is away for longer than the
@@ -34,10 +35,10 @@ const DisksKept = "kept"
 
 // hasSingleReplica reports whether all data of an instance is on one node. s must come from
 // activeSpec.
-func hasSingleReplica(s *crdt.Spec) bool { return s.Replicas == 1 }
+func hasSingleReplica(s *appspec.Spec) bool { return s.Replicas == 1 }
 
 // takeoverGeneration returns the generation for a claim that takes over a slot with an empty disk.
-func takeoverGeneration(s *crdt.Spec, highest uint64) uint64 {
+func takeoverGeneration(s *appspec.Spec, highest uint64) uint64 {
 	next := highest + 1
 	if hasSingleReplica(s) && next%2 == 1 {
 		next++
@@ -61,10 +62,10 @@ func generationAbove(c crdt.Claim, later []crdt.Claim) uint64 {
 
 // shouldTakeBack reports whether this node, which has returned with the instance's data, takes its
 // slot back from the holder.
-func (p *planner) shouldTakeBack(s *crdt.Spec, c, holder crdt.Claim) bool {
+func (p *planner) shouldTakeBack(s *appspec.Spec, c, holder crdt.Claim) bool {
 	vm := p.VMs[VMID(c.Instance, c.Slot)]
 	n := p.World.nodeRecord(holder.Node)
-	if !hasSingleReplica(s) || s.Phase == crdt.PhaseStopped || countsVoters(s) && holder.Ready {
+	if !hasSingleReplica(s) || s.Phase == appspec.PhaseStopped || countsVoters(s) && holder.Ready {
 		return false
 	}
 	return (vm.HasVolumes || vm.HasData && vm.Incarnation == Incarnation(s, s.Pack)) &&
@@ -74,7 +75,7 @@ func (p *planner) shouldTakeBack(s *crdt.Spec, c, holder crdt.Claim) bool {
 
 // settleIfServed settles the holder's last published claim if its replica has served under a
 // contract that counts voters. An older version may have published the claim without settling it.
-func settleIfServed(s *crdt.Spec, c *crdt.Claim) {
+func settleIfServed(s *appspec.Spec, c *crdt.Claim) {
 	if hasSingleReplica(s) && countsVoters(s) && c.Ready && c.Generation%2 == 0 && c.Generation < crdt.MaxGeneration-1 {
 		c.Generation++
 	}
@@ -82,7 +83,7 @@ func settleIfServed(s *crdt.Spec, c *crdt.Claim) {
 
 // settleWhenDue settles a claim that took over a slot, after settleTime or once no other node can
 // have the data.
-func (p *planner) settleWhenDue(s *crdt.Spec, claims []crdt.Claim, c *crdt.Claim) {
+func (p *planner) settleWhenDue(s *appspec.Spec, claims []crdt.Claim, c *crdt.Claim) {
 	slot := Slot{c.Instance, c.Slot}
 	_, begun := p.Timers.Settling[slot]
 	if !hasSingleReplica(s) || countsVoters(s) || c.Generation%2 == 1 || c.Generation >= crdt.MaxGeneration-1 || !c.Ready && !begun {

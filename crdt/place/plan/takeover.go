@@ -5,6 +5,7 @@ import (
 	"time"
 
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/place"
 	"github.com/formthefog/formation/crdt/stmt"
 )
@@ -17,7 +18,7 @@ const rankStep = time.Second
 
 // occupiedNodes returns the nodes that cannot take another slot of s: they have one, or failed to
 // run one at the current spec.
-func (w World) occupiedNodes(s *crdt.Spec, claims []crdt.Claim) map[stmt.Key]bool {
+func (w World) occupiedNodes(s *appspec.Spec, claims []crdt.Claim) map[stmt.Key]bool {
 	out := map[stmt.Key]bool{}
 	for _, c := range claims {
 		if !w.isDead(c.Node) && !isOutdatedFailure(s, c) {
@@ -36,7 +37,7 @@ type vacancy struct {
 // findVacancies returns the slots of s that have no holder. The turns list only nodes that could
 // claim the slot now: not those that have a slot, failed to run one or are full. place.Rank orders
 // them so that no two vacancies wait for the same node.
-func (p *planner) findVacancies(s *crdt.Spec, claims []crdt.Claim) []vacancy {
+func (p *planner) findVacancies(s *appspec.Spec, claims []crdt.Claim) []vacancy {
 	out, held := p.findVacantSlots(s, claims)
 	if len(out) == 0 {
 		return nil
@@ -57,7 +58,7 @@ func (p *planner) findVacancies(s *crdt.Spec, claims []crdt.Claim) []vacancy {
 }
 
 // findVacantSlots returns the vacancies of s without their turns, and the slots that nodes hold.
-func (p *planner) findVacantSlots(s *crdt.Spec, claims []crdt.Claim) (out []vacancy, held map[stmt.Key]int) {
+func (p *planner) findVacantSlots(s *appspec.Spec, claims []crdt.Claim) (out []vacancy, held map[stmt.Key]int) {
 	held = map[stmt.Key]int{}
 	for slot := range s.Replicas {
 		holders := p.World.slotHolders(s, claims, slot)
@@ -73,7 +74,7 @@ func (p *planner) findVacantSlots(s *crdt.Spec, claims []crdt.Claim) (out []vaca
 }
 
 // hasTaker reports whether the vacancies of s have any turns. It ranks no node, and so is cheap in a large swarm.
-func (p *planner) hasTaker(s *crdt.Spec, claims []crdt.Claim) bool {
+func (p *planner) hasTaker(s *appspec.Spec, claims []crdt.Claim) bool {
 	occupied := p.World.occupiedNodes(s, claims)
 	mayTake := p.World.eligibleFilter(s, func(n *crdt.Node) bool {
 		if !p.World.isAvailable(n) || occupied[n.Key] || !p.hasRoom(n, s) {
@@ -92,7 +93,7 @@ func (p *planner) hasTaker(s *crdt.Spec, claims []crdt.Claim) bool {
 
 // takeoverSchedule returns when this node saw the slot become vacant. The node of rank r may claim
 // it at start + delay + r × perRank. delay is zero for a slot that no node died or failed on.
-func (p *planner) takeoverSchedule(s *crdt.Spec, claims []crdt.Claim, slot int) (start, delay, perRank time.Duration) {
+func (p *planner) takeoverSchedule(s *appspec.Spec, claims []crdt.Claim, slot int) (start, delay, perRank time.Duration) {
 	key := Slot{s.ID, slot}
 	var deadAt time.Duration
 	died, failed := false, false
@@ -120,7 +121,7 @@ func (p *planner) takeoverSchedule(s *crdt.Spec, claims []crdt.Claim, slot int) 
 
 // trackVacancies keeps the timers of vacant slots running on a node that cannot or need not fill
 // one.
-func (p *planner) trackVacancies(s *crdt.Spec, claims []crdt.Claim) {
+func (p *planner) trackVacancies(s *appspec.Spec, claims []crdt.Claim) {
 	if !isRunnable(s) {
 		return
 	}
@@ -133,7 +134,7 @@ func (p *planner) trackVacancies(s *crdt.Spec, claims []crdt.Claim) {
 
 // claimVacancy claims at most one vacant slot for which it is this node's turn, and reports whether
 // it did. busy is true if this node still has a claim on the instance.
-func (p *planner) claimVacancy(s *crdt.Spec, claims []crdt.Claim, busy bool) bool {
+func (p *planner) claimVacancy(s *appspec.Spec, claims []crdt.Claim, busy bool) bool {
 	var pick *vacancy
 	var isTakeover bool // a takeover, which counts against the budget
 	for _, v := range p.findVacancies(s, claims) {
@@ -165,11 +166,11 @@ func (p *planner) claimVacancy(s *crdt.Spec, claims []crdt.Claim, busy bool) boo
 }
 
 // claimSlot claims a slot with a generation above all existing claims, and plans its VM.
-func (p *planner) claimSlot(s *crdt.Spec, claims []crdt.Claim, slot int) {
+func (p *planner) claimSlot(s *appspec.Spec, claims []crdt.Claim, slot int) {
 	p.startClaim(s, claims, p.newClaim(s, claims, slot))
 }
 
-func (p *planner) newClaim(s *crdt.Spec, claims []crdt.Claim, slot int) crdt.Claim {
+func (p *planner) newClaim(s *appspec.Spec, claims []crdt.Claim, slot int) crdt.Claim {
 	c := crdt.Claim{
 		Node: p.Self, Instance: s.ID, Owner: s.Owner, Slot: slot, Generation: 1, Phase: crdt.ClaimClaimed,
 		Pack: s.Pack, SpecGeneration: s.Generation, Move: p.moveOfNewClaim(s, claims, slot),
@@ -185,7 +186,7 @@ func (p *planner) newClaim(s *crdt.Spec, claims []crdt.Claim, slot int) crdt.Cla
 	return c
 }
 
-func (p *planner) startClaim(s *crdt.Spec, claims []crdt.Claim, c crdt.Claim) {
+func (p *planner) startClaim(s *appspec.Spec, claims []crdt.Claim, c crdt.Claim) {
 	need, slot := keptRoom(s), c.Slot
 	p.ownUsage = addResources(p.ownUsage, need)
 	p.reserve(VMID(s.ID, slot), need)

@@ -2,6 +2,7 @@ package plan
 
 import (
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/internal/codes"
 )
 
@@ -10,15 +11,15 @@ import (
 // and tells the next form run to remove it. A task with volumes is a builder: it also ends when its
 // owner stops it, and its stopped VM keeps the volumes for the next build. endAbandonedTask reports
 // whether the claim needs no further planning.
-func (p *planner) endAbandonedTask(s *crdt.Spec, c crdt.Claim) bool {
+func (p *planner) endAbandonedTask(s *appspec.Spec, c crdt.Claim) bool {
 	if s.Labels[TasksLabel] != TasksRun {
 		return false
 	}
-	if hasVolumes(s) && s.Phase == crdt.PhaseStopped {
+	if hasVolumes(s) && s.Phase == appspec.PhaseStopped {
 		c.SpecGeneration = s.Generation
 	}
 	// A builder's guest says that form run removes it, which is true only of other tasks.
-	if hasVolumes(s) && (s.Phase == crdt.PhaseStopped || c.Why().Code == codes.TaskAbandoned) {
+	if hasVolumes(s) && (s.Phase == appspec.PhaseStopped || c.Why().Code == codes.TaskAbandoned) {
 		setReason(&c, codes.TaskAbandoned, "it keeps its cache for the next build")
 	}
 	if c.SpecGeneration < s.Generation || c.Why().Code != codes.TaskAbandoned {

@@ -5,6 +5,7 @@ import (
 	"time"
 
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/internal/codes"
 )
 
@@ -15,7 +16,7 @@ func reportOnly(labels map[string]string, phase VMPhase, code codes.Code) (c *cl
 		n.reg.Labels = labels
 	}
 	c.ship("a", 1, "p")
-	c.change("a", "labels", func(s *crdt.Spec) { s.Labels = labels })
+	c.change("a", "labels", func(s *appspec.Spec) { s.Labels = labels })
 	c.run(time.Minute)
 	host = c.node(c.holder("a", 0))
 	host.vms[VMID("a", 0)].report = func(s *VMStatus) {
@@ -38,7 +39,7 @@ func TestAbandonedTaskFreesItsVMUntilItIsReused(t *testing.T) {
 	if c.countVMs() != 0 || used != (crdt.Resources{}) || claim.Why().Code != codes.TaskAbandoned {
 		t.Fatalf("%d VMs, %+v in use, claim %+v\n%s", c.countVMs(), used, claim, c.log.String())
 	}
-	c.change("a", "reuses", func(s *crdt.Spec) { s.NameDisk("next") })
+	c.change("a", "reuses", func(s *appspec.Spec) { s.NameDisk("next") })
 	c.run(time.Minute)
 	if c.holder("a", 0) == 0 {
 		t.Errorf("the next task does not run\n%s", c.log.String())
@@ -66,7 +67,7 @@ func TestAnIdleBuilderKeepsItsVolumesAndNoMemory(t *testing.T) {
 			c, host := reportOnly(map[string]string{TasksLabel: TasksRun, VolumesLabel: VolumesKept}, VMRunning, code)
 			host.vms[VMID("a", 0)].report = nil
 			if code == "" {
-				c.change("a", "stops", func(s *crdt.Spec) { s.Phase = crdt.PhaseStopped })
+				c.change("a", "stops", func(s *appspec.Spec) { s.Phase = appspec.PhaseStopped })
 			}
 			c.run(time.Minute)
 			claim, used := host.claims[Slot{"a", 0}], c.world(host).Used(host.key)
@@ -76,7 +77,7 @@ func TestAnIdleBuilderKeepsItsVolumesAndNoMemory(t *testing.T) {
 			if want := "it keeps its cache for the next build"; claim.Reason != want {
 				t.Errorf("the reason is %q, want %q", claim.Reason, want)
 			}
-			c.change("a", "reuses", func(s *crdt.Spec) { s.Phase = crdt.PhaseRunning; s.NameDisk("next") })
+			c.change("a", "reuses", func(s *appspec.Spec) { s.Phase = appspec.PhaseRunning; s.NameDisk("next") })
 			c.run(time.Minute)
 			if !host.claims[Slot{"a", 0}].Ready {
 				t.Errorf("the next build does not run on the same node\n%s", c.log.String())

@@ -7,6 +7,7 @@ import (
 	"strings"
 
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/place"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/internal/clip"
@@ -32,7 +33,7 @@ type Refusal struct {
 }
 
 // Covers reports whether r refuses s.
-func (r Refusal) Covers(s *crdt.Spec) bool {
+func (r Refusal) Covers(s *appspec.Spec) bool {
 	return r.Instance == s.ID || r.Instance == "" && r.Owner == s.Owner
 }
 
@@ -82,7 +83,7 @@ func refusalLabel(owner stmt.Key, instance string) string {
 }
 
 // RefusalIn returns the reason, which may be empty, for which a node with these labels refuses s.
-func RefusalIn(labels map[string]string, s *crdt.Spec) (reason string, refused bool) {
+func RefusalIn(labels map[string]string, s *appspec.Spec) (reason string, refused bool) {
 	if labels[refusesLabel] == "" {
 		return "", false
 	}
@@ -109,13 +110,13 @@ func IsOperatorIn(labels map[string]string, owner stmt.Key) bool {
 }
 
 // ServesSite reports whether an ingress with these labels leads visitors to s. Older ones serve all.
-func ServesSite(labels map[string]string, s *crdt.Spec) bool {
+func ServesSite(labels map[string]string, s *appspec.Spec) bool {
 	_, refused := RefusalIn(labels, s)
 	return labels[HostsLabel] != HostsNamed || Welcomes(labels, s) || !refused && IsOperatorIn(labels, s.Owner)
 }
 
 // Welcomes reports whether a node with these labels accepts the owner of s, and does not refuse s.
-func Welcomes(labels map[string]string, s *crdt.Spec) bool {
+func Welcomes(labels map[string]string, s *appspec.Spec) bool {
 	_, refused := RefusalIn(labels, s)
 	return !refused && acceptsOwnerOf(labels[AcceptLabel], s)
 }
@@ -139,7 +140,7 @@ func LimitsIn(labels map[string]string) (reserve crdt.Resources, perOwner stmt.Q
 func hasLimits(n crdt.Node) bool { return n.Labels[limitsLabel] != "" }
 
 // refusalOf asks this node's operator about s. The node's labels may lack some refusals.
-func (p *planner) refusalOf(s *crdt.Spec) (reason string, refused bool) {
+func (p *planner) refusalOf(s *appspec.Spec) (reason string, refused bool) {
 	if p.Refuses == nil {
 		return "", false
 	}
@@ -181,7 +182,7 @@ func (w World) sharesByNode() map[stmt.Key]ownerShares {
 
 // limitReason explains why the limits of n leave no room for need more of an instance. It is empty if
 // they do.
-func (w World) limitReason(n *crdt.Node, s *crdt.Spec, need crdt.Resources) string {
+func (w World) limitReason(n *crdt.Node, s *appspec.Spec, need crdt.Resources) string {
 	if !hasLimits(*n) {
 		return ""
 	}
@@ -193,7 +194,7 @@ func (w World) limitReason(n *crdt.Node, s *crdt.Spec, need crdt.Resources) stri
 
 // limitReason is like World.limitReason, but counts this node's own reservations. The VM replaced does
 // not count.
-func (p *planner) limitReason(n *crdt.Node, s *crdt.Spec, need crdt.Resources, replaced string) string {
+func (p *planner) limitReason(n *crdt.Node, s *appspec.Spec, need crdt.Resources, replaced string) string {
 	if n.Key != p.Self || !hasLimits(*n) {
 		return p.World.limitReason(n, s, need)
 	}
@@ -243,6 +244,6 @@ func exceededTerm(n *crdt.Node, shares ownerShares, owner stmt.Key, need crdt.Re
 }
 
 // hasRoom reports whether n has room for another replica of s, within its operator's limits.
-func (p *planner) hasRoom(n *crdt.Node, s *crdt.Spec) bool {
+func (p *planner) hasRoom(n *crdt.Node, s *appspec.Spec) bool {
 	return noRoomReason(n, p.usedBy(n.Key), s) == "" && p.limitReason(n, s, place.Need(*s), "") == ""
 }

@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/place"
 	"github.com/formthefog/formation/internal/codes"
 )
@@ -23,7 +24,7 @@ var lowerBase32 = base32.NewEncoding("abcdefghijklmnopqrstuvwxyz234567").WithPad
 // Incarnation returns the name of each replica's disk, as a DNS label. Normally this is the name in
 // the spec. If an older form, which does not know that name, asks for an empty disk, a new name is
 // derived from it. If the spec has no name, the name is derived from the pack and the disk size.
-func Incarnation(s *crdt.Spec, pack string) string {
+func Incarnation(s *appspec.Spec, pack string) string {
 	name, recreated := s.DiskName()
 	switch {
 	case name == "":
@@ -41,14 +42,14 @@ func diskName(format string, args ...any) string {
 }
 
 // RestartToken changes when a replica must boot again with its disk.
-func RestartToken(s *crdt.Spec) uint64 {
+func RestartToken(s *appspec.Spec) uint64 {
 	h := sha256.New()
 	fmt.Fprintf(h, "%d\x00%d\x00%d\x00", s.Restart, s.VCPU, s.MemoryBytes)
 	for _, k := range sortedKeys(s.Env) {
 		fmt.Fprintf(h, "%q=%q\x00", k, s.Env[k])
 	}
 	fmt.Fprintf(h, "\x00%q\x00%q\x00%q", s.SSHKeys, s.Expose, s.Name)
-	if s.Partition == crdt.PartitionFence {
+	if s.Partition == appspec.PartitionFence {
 		fmt.Fprint(h, "\x00fence")
 	}
 	if s.Fence.Isolated {
@@ -68,18 +69,18 @@ func RestartToken(s *crdt.Spec) uint64 {
 
 // SettingsToken is RestartToken without the pack and the size of the disk. Those may change
 // without a boot, if the new pack differs only in larger disks.
-func SettingsToken(s *crdt.Spec) uint64 {
+func SettingsToken(s *appspec.Spec) uint64 {
 	rest := *s
 	rest.Pack, rest.DiskBytes = "", 0
 	return RestartToken(&rest)
 }
 
 // planRelease is planVM for the release of s, whatever its fallback.
-func (p *planner) planRelease(s *crdt.Spec, claims []crdt.Claim, c crdt.Claim) bool {
+func (p *planner) planRelease(s *appspec.Spec, claims []crdt.Claim, c crdt.Claim) bool {
 	id := VMID(c.Instance, c.Slot)
 	vm, exists := p.VMs[id]
 	p.keep[c.Pack], p.keep[s.Pack] = true, true
-	if s.Phase == crdt.PhaseStopped {
+	if s.Phase == appspec.PhaseStopped {
 		if c.Pack != s.Pack {
 			p.fetchPack(s.Pack, false) // the machine that has shipped it may be gone at the next start
 		}
@@ -95,7 +96,7 @@ func (p *planner) planRelease(s *crdt.Spec, claims []crdt.Claim, c crdt.Claim) b
 	}
 	incarnation, restart := Incarnation(s, s.Pack), RestartToken(s)
 	current := exists && vm.Incarnation == incarnation && vm.Restart == restart
-	if s.Partition == crdt.PartitionFence {
+	if s.Partition == appspec.PartitionFence {
 		p.raiseGeneration(s, claims, &c)
 		if exists && vm.Phase != VMStopped {
 			p.requestLease(s, c)
@@ -139,7 +140,7 @@ func (p *planner) planRelease(s *crdt.Spec, claims []crdt.Claim, c crdt.Claim) b
 	}
 	before := c
 	c.Pack, c.SpecGeneration = s.Pack, s.Generation
-	if s.Partition == crdt.PartitionFence && p.awaitLease(s, c, vm, exists) {
+	if s.Partition == appspec.PartitionFence && p.awaitLease(s, c, vm, exists) {
 		return true
 	}
 	p.out.VMs = append(p.out.VMs, wantedVM(s, c))
@@ -193,7 +194,7 @@ func observeMesh(c *crdt.Claim, vm VMStatus) {
 // have a claim must serve the current spec. So a replica that fails stops the rollout, and the
 // others keep serving. The last replica that serves also waits for one that is starting, because
 // the owner may have changed the spec twice.
-func (p *planner) isRolloutTurn(s *crdt.Spec, claims []crdt.Claim, c crdt.Claim) bool {
+func (p *planner) isRolloutTurn(s *appspec.Spec, claims []crdt.Claim, c crdt.Claim) bool {
 	serves, coming := false, false
 	for slot := range s.Replicas {
 		best, ok := p.World.displayedClaim(s, claims, slot)
@@ -212,10 +213,10 @@ func (p *planner) isRolloutTurn(s *crdt.Spec, claims []crdt.Claim, c crdt.Claim)
 }
 
 // wantedVM returns the VM that runs the release of s in the replica of c.
-func wantedVM(s *crdt.Spec, c crdt.Claim) VM {
+func wantedVM(s *appspec.Spec, c crdt.Claim) VM {
 	return VM{
 		ID: VMID(c.Instance, c.Slot), Slot: Slot{c.Instance, c.Slot}, Pack: s.Pack, Run: true,
-		Incarnation: Incarnation(s, s.Pack), Restart: RestartToken(s), Fenced: s.Partition == crdt.PartitionFence, Copied: s.HasCopies(),
+		Incarnation: Incarnation(s, s.Pack), Restart: RestartToken(s), Fenced: s.Partition == appspec.PartitionFence, Copied: s.HasCopies(),
 		NeedsRestore: replacesLostData(s, c),
 	}
 }
@@ -237,7 +238,7 @@ func (p *planner) retainVM(c crdt.Claim, vm VMStatus, code codes.Code, reason st
 }
 
 // awaitPack fetches the pack. A VM of an older pack keeps running meanwhile.
-func (p *planner) awaitPack(s *crdt.Spec, c crdt.Claim, vm VMStatus, exists bool) {
+func (p *planner) awaitPack(s *appspec.Spec, c crdt.Claim, vm VMStatus, exists bool) {
 	p.fetchPack(s.Pack, true)
 	pack := p.Packs[s.Pack]
 	if exists {
@@ -255,7 +256,7 @@ func (p *planner) awaitPack(s *crdt.Spec, c crdt.Claim, vm VMStatus, exists bool
 }
 
 // awaitSecrets starts no VM while secrets of the instance are missing. A running VM keeps running.
-func (p *planner) awaitSecrets(s *crdt.Spec, c crdt.Claim, vm VMStatus, exists bool) {
+func (p *planner) awaitSecrets(s *appspec.Spec, c crdt.Claim, vm VMStatus, exists bool) {
 	if exists && vm.Phase != VMStopped {
 		p.retainVM(c, vm, codes.AwaitsSecrets, p.Secrets[s.ID])
 		return
@@ -275,7 +276,7 @@ func (p *planner) awaitSecrets(s *crdt.Spec, c crdt.Claim, vm VMStatus, exists b
 }
 
 // stopVM shuts the VM down and keeps its disk, or reports in the claim that it is stopped.
-func (p *planner) stopVM(s *crdt.Spec, c crdt.Claim, vm VMStatus, exists bool) {
+func (p *planner) stopVM(s *appspec.Spec, c crdt.Claim, vm VMStatus, exists bool) {
 	c.Ready, c.ReadyAt, c.Phase, c.Asleep, c.WokenBy = false, 0, crdt.ClaimStopped, false, ""
 	setReason(&c, "", "")
 	if exists {
@@ -340,7 +341,7 @@ func (vm VMStatus) hasLocalData() bool { return vm.HasData || vm.HasVolumes }
 
 // shrinkRefusal returns a reason if the spec asks for a smaller disk than the VM has, and ""
 // otherwise. Only the guest could shrink the disk, and that would risk its data.
-func shrinkRefusal(s *crdt.Spec, vm VMStatus) string {
+func shrinkRefusal(s *appspec.Spec, vm VMStatus) string {
 	want := place.Need(*s).Disk
 	if name, _ := s.DiskName(); name == "" || vm.Size.Disk <= want {
 		return ""
@@ -357,7 +358,7 @@ func shrinkRefusal(s *crdt.Spec, vm VMStatus) string {
 
 // onlyDiskShrank reports whether a smaller disk is the only change since the VM started. The VM
 // need not reboot for a change that it does not get.
-func onlyDiskShrank(s *crdt.Spec, vm VMStatus) bool {
+func onlyDiskShrank(s *appspec.Spec, vm VMStatus) bool {
 	as := *s
 	as.DiskBytes = vm.Size.Disk
 	return RestartToken(&as) == vm.Restart

@@ -4,6 +4,7 @@ import (
 	"slices"
 
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/internal/codes"
 )
@@ -21,7 +22,7 @@ const VolumesKept = "kept"
 // empty. That happens only once the node is removed from the network. A replica that should have
 // copies waits in the same way until its node has begun the copying, and also after that node's removal.
 
-func hasVolumes(s *crdt.Spec) bool { return s.Labels[VolumesLabel] == VolumesKept }
+func hasVolumes(s *appspec.Spec) bool { return s.Labels[VolumesLabel] == VolumesKept }
 
 // taskVariable is guestwire.TaskVariable, which the core cannot import.
 const taskVariable = "FORMATION_TASK"
@@ -39,7 +40,7 @@ func KeepsData(labels, env map[string]string) bool {
 func hasWrittenData(c crdt.Claim) bool { return c.Written == codes.WrittenData }
 
 // isPinnedByVolumes reports whether the node of c has the volumes of the slot, or other data that no node could renew.
-func (w World) isPinnedByVolumes(s *crdt.Spec, c crdt.Claim) bool {
+func (w World) isPinnedByVolumes(s *appspec.Spec, c crdt.Claim) bool {
 	if !KeepsData(s.Labels, s.Env) && !s.HasCopies() && !hasWrittenData(c) || !hasStarted(c) {
 		return false
 	}
@@ -54,7 +55,7 @@ func hasStarted(c crdt.Claim) bool {
 
 // deadVolumeHolder returns the node that has the volumes of a slot, if that node does not answer or has
 // lost its vouch. With copies, the node may also have been removed.
-func (w World) deadVolumeHolder(s *crdt.Spec, claims []crdt.Claim, slot int) (node stmt.Key, ok bool) {
+func (w World) deadVolumeHolder(s *appspec.Spec, claims []crdt.Claim, slot int) (node stmt.Key, ok bool) {
 	if !KeepsData(s.Labels, s.Env) && !s.HasCopies() && !slices.ContainsFunc(claims, hasWrittenData) || w.copiedSlot(s, slot).exists() {
 		return node, false
 	}
@@ -79,7 +80,7 @@ func (w World) deadVolumeHolder(s *crdt.Spec, claims []crdt.Claim, slot int) (no
 
 // lostCopies returns the removed nodes that had a slot's data, if no other node has the data or the slot.
 // The owner gives that data up by a restore, by turning copies off, or by dropping those nodes from the hosts.
-func (w World) lostCopies(s *crdt.Spec, slot int) []stmt.Key {
+func (w World) lostCopies(s *appspec.Spec, slot int) []stmt.Key {
 	hasSlot := func(c crdt.Claim) bool {
 		return c.Slot == slot && (hasStarted(c) || c.Phase != crdt.ClaimFailed && !w.isDead(c.Node))
 	}
@@ -94,7 +95,7 @@ func (w World) lostCopies(s *crdt.Spec, slot int) []stmt.Key {
 
 // StrandedOn returns the nodes for whose data a replica waits, and that cannot hand it over: they were
 // removed from the network, or have lost their vouch.
-func (w World) StrandedOn(s *crdt.Spec) (nodes []stmt.Key) {
+func (w World) StrandedOn(s *appspec.Spec) (nodes []stmt.Key) {
 	s = activeSpec(s)
 	for slot := range s.Replicas {
 		nodes = append(nodes, w.lostCopies(s, slot)...)

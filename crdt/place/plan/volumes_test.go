@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/internal/testing/testtier"
 )
 
@@ -16,7 +17,7 @@ func withVolumes(nodes, replicas int) *cluster {
 		n.reg.Labels = map[string]string{DisksLabel: DisksKept, VolumesLabel: VolumesKept}
 	}
 	c.ship("db", replicas, "p")
-	c.change("db", "has volumes", func(s *crdt.Spec) { s.Labels = map[string]string{VolumesLabel: VolumesKept} })
+	c.change("db", "has volumes", func(s *appspec.Spec) { s.Labels = map[string]string{VolumesLabel: VolumesKept} })
 	c.run(time.Minute)
 	return c
 }
@@ -74,9 +75,9 @@ func TestReplicaWithVolumesDoesNotMove(t *testing.T) {
 		}
 	}
 	c.fails["broken"] = true
-	c.change("db", "ships a broken release", func(s *crdt.Spec) { s.Pack = "broken"; s.NameDisk("new") })
+	c.change("db", "ships a broken release", func(s *appspec.Spec) { s.Pack = "broken"; s.NameDisk("new") })
 	c.run(10 * time.Minute)
-	c.change("db", "ships one that works", func(s *crdt.Spec) { s.Pack = "q"; s.NameDisk("newer") })
+	c.change("db", "ships one that works", func(s *appspec.Spec) { s.Pack = "q"; s.NameDisk("newer") })
 	c.run(time.Minute)
 	if got := c.serving("db"); !slices.Equal(got, before) {
 		t.Errorf("after a broken release the replica moved to %v\n%s", got, c.log.String())
@@ -105,7 +106,7 @@ func TestSandboxStaysWithItsFiles(t *testing.T) {
 		n.reg.Labels = map[string]string{DisksLabel: DisksKept, VolumesLabel: VolumesKept, TasksLabel: TasksRun}
 	}
 	c.ship("box", 1, "p")
-	c.change("box", "is a sandbox", func(s *crdt.Spec) { s.Labels = map[string]string{TasksLabel: TasksRun} })
+	c.change("box", "is a sandbox", func(s *appspec.Spec) { s.Labels = map[string]string{TasksLabel: TasksRun} })
 	c.run(time.Minute)
 	home := c.holder("box", 0)
 	expect := func(when string, node int) {

@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/place"
 	"github.com/formthefog/formation/crdt/stmt"
 )
@@ -14,8 +15,8 @@ import (
 // World is the part of a view that planning depends on, plus the results of this node's probes.
 // This package never modifies its content.
 type World struct {
-	Instances []crdt.Spec // of admitted owners, sorted by ID
-	Nodes     []crdt.Node // members, sorted by key
+	Instances []appspec.Spec // of admitted owners, sorted by ID
+	Nodes     []crdt.Node    // members, sorted by key
 	// Show returns a node's name for people. If it is nil, the end of the key is shown.
 	Show func(node stmt.Key) string
 	// Claims are the valid claims by instance, in any order. They include claims on unknown
@@ -31,11 +32,11 @@ type World struct {
 	// Members must change whenever the results of MayRun change.
 	Members stmt.ID
 	// MayRun reports whether node is a member whose claims count for the spec.
-	MayRun func(s *crdt.Spec, node stmt.Key) bool
+	MayRun func(s *appspec.Spec, node stmt.Key) bool
 	// Stranded is crdt.View.Stranded. It may be nil.
 	Stranded func(instance string) []crdt.Claim
 	// RemovedHosts is crdt.View.RemovedHosts. It may be nil.
-	RemovedHosts func(s *crdt.Spec, slot int) []stmt.Key
+	RemovedHosts func(s *appspec.Spec, slot int) []stmt.Key
 	// Secrets is crdt.View.Secrets. Only forecasts use it, and it may be nil.
 	Secrets func(instance string) []crdt.Secret
 	// AmongStrangers is true if anybody can add a node to the network.
@@ -145,8 +146,8 @@ func (w World) VMDeleted(vm string, owner stmt.Key) bool {
 }
 
 // findSpec returns nil for an unknown instance.
-func (w World) findSpec(id string) *crdt.Spec {
-	at, known := slices.BinarySearchFunc(w.Instances, id, func(s crdt.Spec, id string) int { return strings.Compare(s.ID, id) })
+func (w World) findSpec(id string) *appspec.Spec {
+	at, known := slices.BinarySearchFunc(w.Instances, id, func(s appspec.Spec, id string) int { return strings.Compare(s.ID, id) })
 	if !known {
 		return nil
 	}
@@ -174,7 +175,7 @@ func toCandidate(n *crdt.Node) place.Candidate {
 
 // ineligibleReason explains why n may not run s, whatever its free capacity. It is empty if n may.
 // It does not check whether n is dead or draining.
-func (w World) ineligibleReason(n *crdt.Node, s *crdt.Spec) string {
+func (w World) ineligibleReason(n *crdt.Node, s *appspec.Spec) string {
 	if w.HasLostVouch(s, n.Key) {
 		return reasonNoVouch
 	}
@@ -213,12 +214,12 @@ func sortedKeys[V any](m map[string]V) []string {
 }
 
 // isRunnable reports whether the slots of s should be filled.
-func isRunnable(s *crdt.Spec) bool {
-	return s.Phase != crdt.PhaseStopped && unsupportedReason(s) == "" && place.OutOfBounds(*s) == ""
+func isRunnable(s *appspec.Spec) bool {
+	return s.Phase != appspec.PhaseStopped && unsupportedReason(s) == "" && place.OutOfBounds(*s) == ""
 }
 
 // unsupportedReason explains why no node of this version may run s. It is empty if they may.
-func unsupportedReason(s *crdt.Spec) string {
+func unsupportedReason(s *appspec.Spec) string {
 	if len(s.Critical) > 0 {
 		return "it needs what this version does not know: " + strings.Join(s.Critical, ", ")
 	}

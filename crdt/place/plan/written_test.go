@@ -6,7 +6,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/internal/codes"
 )
 
@@ -42,7 +42,7 @@ func TestOnlyDataKeepsAReplicaWithoutCopiesOnItsNode(t *testing.T) {
 			return home.claims[db0].Reason
 		}, reasonDrainingData},
 		"ordered move": {1, func(c *cluster, _ *simNode) {
-			c.change("db", "is moved", func(s *crdt.Spec) { s.Moves = map[int]crdt.Move{0: {ID: "m"}} })
+			c.change("db", "is moved", func(s *appspec.Spec) { s.Moves = map[int]appspec.Move{0: {ID: "m"}} })
 		}, func(_ *cluster, home *simNode) string {
 			return home.claims[db0].Move.Failed
 		}, "the data on its disk has no copies"},
@@ -87,7 +87,7 @@ func TestFirstDataDuringAMoveKeepsTheReplica(t *testing.T) {
 			c.add(3).reg.Labels, home.reg.Draining = home.reg.Labels, true
 		}},
 		"ordered move": {1, func(c *cluster, _ *simNode) {
-			c.change("db", "is moved", func(s *crdt.Spec) { s.Moves = map[int]crdt.Move{0: {ID: "m"}} })
+			c.change("db", "is moved", func(s *appspec.Spec) { s.Moves = map[int]appspec.Move{0: {ID: "m"}} })
 		}},
 		"rebalancing": {2, func(c *cluster, home *simNode) {
 			for id := 3; id <= 8; id++ {
@@ -144,9 +144,9 @@ func TestFirstDataDuringAMoveKeepsTheReplica(t *testing.T) {
 }
 
 func TestClaimKeepsItsDataWhileNoVMRuns(t *testing.T) {
-	for name, change := range map[string]func(*crdt.Spec){
-		"stopped":   func(s *crdt.Spec) { s.Phase = crdt.PhaseStopped },
-		"restarted": func(s *crdt.Spec) { s.Restart++ },
+	for name, change := range map[string]func(*appspec.Spec){
+		"stopped":   func(s *appspec.Spec) { s.Phase = appspec.PhaseStopped },
+		"restarted": func(s *appspec.Spec) { s.Restart++ },
 	} {
 		c := withWritten(2, 1, codes.WrittenData)
 		home := c.node(c.holder("db", 0))
@@ -167,27 +167,27 @@ func (h *releaseHost) oldVMWrites(written codes.Written) {
 	h.pass(0)
 }
 
-func keepsDisk(s *crdt.Spec) { s.Disk = "one" }
+func keepsDisk(s *appspec.Spec) { s.Disk = "one" }
 
 func TestReleaseOnTheSameDiskRunsBesideOnlyAVMThatHasWrittenNothing(t *testing.T) {
 	for name, k := range map[string]struct {
 		written codes.Written
-		change  func(*crdt.Spec)
+		change  func(*appspec.Spec)
 		beside  bool
 	}{
 		"nothing":                {written: codes.WrittenNothing, beside: true},
 		"start-up":               {written: codes.WrittenAtStartUp},
 		"data":                   {written: codes.WrittenData},
 		"unknown":                {},
-		"only a setting changes": {written: codes.WrittenNothing, change: func(s *crdt.Spec) { s.Pack, s.Env = firstPack, map[string]string{"A": "b"} }},
-		"the disk grows":         {written: codes.WrittenNothing, change: func(s *crdt.Spec) { s.DiskBytes *= 2 }},
-		"it comes with data":     {written: codes.WrittenNothing, change: func(s *crdt.Spec) { s.Restores = map[int]crdt.Restore{0: {ID: "r"}} }},
-		"data, and a new disk":   {written: codes.WrittenData, change: func(s *crdt.Spec) { s.Disk = "two" }, beside: true},
+		"only a setting changes": {written: codes.WrittenNothing, change: func(s *appspec.Spec) { s.Pack, s.Env = firstPack, map[string]string{"A": "b"} }},
+		"the disk grows":         {written: codes.WrittenNothing, change: func(s *appspec.Spec) { s.DiskBytes *= 2 }},
+		"it comes with data":     {written: codes.WrittenNothing, change: func(s *appspec.Spec) { s.Restores = map[int]appspec.Restore{0: {ID: "r"}} }},
+		"data, and a new disk":   {written: codes.WrittenData, change: func(s *appspec.Spec) { s.Disk = "two" }, beside: true},
 	} {
 		t.Run(name, func(t *testing.T) {
 			h := newReleaseHost(t, false)
 			h.oldVMWrites(k.written)
-			h.release(true, func(s *crdt.Spec) {
+			h.release(true, func(s *appspec.Spec) {
 				keepsDisk(s)
 				if k.change != nil {
 					k.change(s)
@@ -247,7 +247,7 @@ func TestAnUndoneReleaseRemembersItsConflict(t *testing.T) {
 		if r := h.claim().Release; r.Undone == "" || r.Conflict != (code == codes.Conflict) {
 			t.Errorf("after a failure with the code %s, the claim has %+v", code, r)
 		}
-		h.release(true, func(s *crdt.Spec) { s.Disk, s.Restart = "one", 7 })
+		h.release(true, func(s *appspec.Spec) { s.Disk, s.Restart = "one", 7 })
 		if h.claim().Release.Conflict {
 			t.Error("the next release has inherited the conflict")
 		}

@@ -10,7 +10,7 @@ import (
 
 	"golang.org/x/crypto/chacha20poly1305"
 
-	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/instancekey"
 	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/crdt/stmt"
@@ -144,7 +144,7 @@ func (g *Guest) OpenHeader(sealed []byte, role DiskRole) (h DiskHeader, inherite
 }
 
 // Rewind returns a grant that lets the next guest of a slot accept an older or empty disk.
-func Rewind(g *crdt.Grant, slot int) *crdt.Grant {
+func Rewind(g *appspec.Grant, slot int) *appspec.Grant {
 	s := g.Slot(slot)
 	s.Rewinds, s.Filled = s.Rewinds+1, false
 	return g.WithSlot(s)
@@ -157,7 +157,7 @@ const maxInherited = 8
 //
 // A disk keeps its header until a guest has opened it, and a checkpoint keeps it for ever. So the slot also gets
 // earlier, the InheritedKeys of the former slot, and keeps the latest of its own.
-func Inherit(g *crdt.Grant, key instancekey.Key, slot int, former instancekey.Key, formerSlot int, earlier ...[32]byte) *crdt.Grant {
+func Inherit(g *appspec.Grant, key instancekey.Key, slot int, former instancekey.Key, formerSlot int, earlier ...[32]byte) *appspec.Grant {
 	var keys [][32]byte
 	var joined []byte
 	for _, k := range slices.Concat([][32]byte{former.Disks(formerSlot)}, earlier, InheritedKeys(g, key, slot)) {
@@ -174,7 +174,7 @@ func Inherit(g *crdt.Grant, key instancekey.Key, slot int, former instancekey.Ke
 }
 
 // InheritedKeys returns the keys of the disks that a slot has inherited, latest first. key belongs to g's instance.
-func InheritedKeys(g *crdt.Grant, key instancekey.Key, slot int) (keys [][32]byte) {
+func InheritedKeys(g *appspec.Grant, key instancekey.Key, slot int) (keys [][32]byte) {
 	joined, _ := unwrap(key.FormerDisks(slot), g.Slot(slot).FormerKey, "")
 	for ; len(joined) >= 32; joined = joined[32:] {
 		keys = append(keys, [32]byte(joined))
@@ -260,7 +260,7 @@ func (g *Guest) MarkDisk(role DiskRole, id stmt.ID, generation uint64) error {
 		return nil
 	}
 	view := g.known.state.View()
-	if spec, _ := view.Instance(m.Instance); spec.Replicate == crdt.ReplicateAsync {
+	if spec, _ := view.Instance(m.Instance); spec.Replicate == appspec.ReplicateAsync {
 		generation = 0 // a standby may lag, and must still be able to take over
 	}
 	m.ID, m.Generation = id, generation

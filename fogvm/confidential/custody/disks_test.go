@@ -4,7 +4,7 @@ import (
 	"errors"
 	"testing"
 
-	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/instancekey"
 	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/crdt/stmt"
@@ -56,7 +56,7 @@ func TestTheOwnerCanAllowAnOlderDiskOnce(t *testing.T) {
 	w := New(t, run.ConfidentialOn)
 	marks := useDisk(w, custody.VolumesDisk)
 	g, _ := startReplica(w, 0, marks...)
-	w.Change(func(s *crdt.Spec) { s.Grant = custody.Rewind(s.Grant, 0) })
+	w.Change(func(s *appspec.Spec) { s.Grant = custody.Rewind(s.Grant, 0) })
 	tell(w, g, w.News())
 	w.Must(g.AcceptDisk(custody.VolumesDisk, custody.FoundDisk{ID: diskID, Generation: 5}))
 	w.Must(g.MarkDisk(custody.VolumesDisk, diskID, 6))
@@ -70,15 +70,15 @@ func TestTheOwnerCanAllowAnOlderDiskOnce(t *testing.T) {
 func TestMarksLeaveRoomForWhatNodesRightlyDo(t *testing.T) {
 	blank := custody.FoundDisk{Blank: true}
 	for name, x := range map[string]struct {
-		before, after func(*crdt.Spec)
+		before, after func(*appspec.Spec)
 		role          custody.DiskRole
 		slot          int
 		found         custody.FoundDisk
 	}{
 		"another slot":               {role: custody.VolumesDisk, slot: 1, found: blank},
-		"a release with a new disk":  {after: func(s *crdt.Spec) { s.NameDisk("second") }, role: custody.RootDisk, found: blank},
-		"a takeover without copies":  {before: func(s *crdt.Spec) { s.Replicate = crdt.ReplicateOff }, role: custody.RootDisk, found: blank},
-		"a standby that may be late": {before: func(s *crdt.Spec) { s.Replicate = crdt.ReplicateAsync }, role: custody.VolumesDisk, found: custody.FoundDisk{ID: diskID, Generation: 7}},
+		"a release with a new disk":  {after: func(s *appspec.Spec) { s.NameDisk("second") }, role: custody.RootDisk, found: blank},
+		"a takeover without copies":  {before: func(s *appspec.Spec) { s.Replicate = appspec.ReplicateOff }, role: custody.RootDisk, found: blank},
+		"a standby that may be late": {before: func(s *appspec.Spec) { s.Replicate = appspec.ReplicateAsync }, role: custody.VolumesDisk, found: custody.FoundDisk{ID: diskID, Generation: 7}},
 	} {
 		w := New(t, run.ConfidentialOn)
 		if x.before != nil {
@@ -129,7 +129,7 @@ func TestAHeaderOpensOnlyForItsOwnDiskOrItsHeir(t *testing.T) {
 	w.Instance = w.Create("clone", w.Spec().Pack)
 	clone, _ := startReplica(w, 1)
 	refuse("another instance", clone, sealed, custody.VolumesDisk)
-	w.Change(func(s *crdt.Spec) { s.Grant = custody.Inherit(s.Grant, w.InstanceKey(), 1, formerKey, 0) })
+	w.Change(func(s *appspec.Spec) { s.Grant = custody.Inherit(s.Grant, w.InstanceKey(), 1, formerKey, 0) })
 	tell(w, clone, w.News())
 	if got, inherited, err := clone.OpenHeader(sealed, custody.VolumesDisk); got != header || !inherited || err != nil {
 		t.Errorf("its heir: %v, %v", inherited, err)
@@ -138,12 +138,12 @@ func TestAHeaderOpensOnlyForItsOwnDiskOrItsHeir(t *testing.T) {
 
 func TestAFilledSlotRefusesEmptyVolumes(t *testing.T) {
 	w := New(t, run.ConfidentialOn)
-	w.Change(func(s *crdt.Spec) { s.Grant = s.Grant.WithSlot(crdt.SlotGrant{Rewinds: 1, Filled: true}) })
+	w.Change(func(s *appspec.Spec) { s.Grant = s.Grant.WithSlot(appspec.SlotGrant{Rewinds: 1, Filled: true}) })
 	g, _ := startReplica(w, 0)
 	if err := g.AcceptDisk(custody.VolumesDisk, custody.FoundDisk{Blank: true}); !errors.Is(err, custody.ErrOlderDisk) {
 		t.Errorf("empty volumes: %v", err)
 	}
-	w.Change(func(s *crdt.Spec) { s.Grant = custody.Rewind(s.Grant, 0) })
+	w.Change(func(s *appspec.Spec) { s.Grant = custody.Rewind(s.Grant, 0) })
 	tell(w, g, w.News())
 	w.Must(g.AcceptDisk(custody.VolumesDisk, custody.FoundDisk{Blank: true}))
 }
@@ -154,7 +154,7 @@ func TestASlotStillOpensWhatItInheritedEarlier(t *testing.T) {
 	var sealed [][]byte
 	for _, former := range []instancekey.Key{{1}, {2}} {
 		sealed = append(sealed, (&custody.Unlocked{Key: former}).SealHeader(header, custody.VolumesDisk))
-		w.Change(func(s *crdt.Spec) { s.Grant = custody.Inherit(s.Grant, w.InstanceKey(), 0, former, 0) })
+		w.Change(func(s *appspec.Spec) { s.Grant = custody.Inherit(s.Grant, w.InstanceKey(), 0, former, 0) })
 	}
 	g, _ := startReplica(w, 0)
 	for n, raw := range sealed {
@@ -166,21 +166,21 @@ func TestASlotStillOpensWhatItInheritedEarlier(t *testing.T) {
 
 func TestADiscardedRootDiskComesBackOnlyIfTheOwnerAsks(t *testing.T) {
 	w := New(t, run.ConfidentialOn)
-	w.Change(func(s *crdt.Spec) { s.NameDisk("first"); s.Recreate++; s.Grant = custody.Rewind(s.Grant, 0) })
+	w.Change(func(s *appspec.Spec) { s.NameDisk("first"); s.Recreate++; s.Grant = custody.Rewind(s.Grant, 0) })
 	_, u := startReplica(w, 0)
 	name, header := plan.Incarnation(&u.Spec, u.Spec.Pack), custody.NewDiskHeader()
 	root, volumes := u.SealHeader(header, custody.RootDisk), u.SealHeader(header, custody.VolumesDisk)
 	for _, step := range []struct {
 		name      string
-		change    func(*crdt.Spec)
+		change    func(*appspec.Spec)
 		inherited bool
 		err       error
 	}{
-		{"a release that keeps it", func(s *crdt.Spec) { s.Pack = w.NewPack("second", "runtime", run.ConfidentialOn) }, false, nil},
-		{"recreated", func(s *crdt.Spec) { s.Recreate++ }, false, custody.ErrOlderDisk},
-		{"a new disk", func(s *crdt.Spec) { s.NameDisk("second") }, false, custody.ErrOlderDisk},
-		{"a rollback", func(s *crdt.Spec) { s.NameDisk(name) }, false, nil},
-		{"a restore under a new name", func(s *crdt.Spec) { s.NameDisk("third"); s.Grant = custody.Rewind(s.Grant, 0) }, true, nil},
+		{"a release that keeps it", func(s *appspec.Spec) { s.Pack = w.NewPack("second", "runtime", run.ConfidentialOn) }, false, nil},
+		{"recreated", func(s *appspec.Spec) { s.Recreate++ }, false, custody.ErrOlderDisk},
+		{"a new disk", func(s *appspec.Spec) { s.NameDisk("second") }, false, custody.ErrOlderDisk},
+		{"a rollback", func(s *appspec.Spec) { s.NameDisk(name) }, false, nil},
+		{"a restore under a new name", func(s *appspec.Spec) { s.NameDisk("third"); s.Grant = custody.Rewind(s.Grant, 0) }, true, nil},
 	} {
 		w.Change(step.change)
 		g, _ := startReplica(w, 0)
@@ -195,14 +195,14 @@ func TestADiscardedRootDiskComesBackOnlyIfTheOwnerAsks(t *testing.T) {
 
 func TestAPermissionThatAGuestHasWaitedForDoesNotBringItsDiskBackLater(t *testing.T) {
 	w := New(t, run.ConfidentialOn)
-	w.Change(func(s *crdt.Spec) { s.NameDisk("first") })
+	w.Change(func(s *appspec.Spec) { s.NameDisk("first") })
 	waiting, _ := startReplica(w, 0)
-	w.Change(func(s *crdt.Spec) { s.Grant = custody.Rewind(s.Grant, 0) })
+	w.Change(func(s *appspec.Spec) { s.Grant = custody.Rewind(s.Grant, 0) })
 	tell(w, waiting, w.News())
 	sealed, err := waiting.SealHeader(custody.NewDiskHeader(), custody.RootDisk)
 	w.Must(err)
 
-	w.Change(func(s *crdt.Spec) { s.NameDisk("second") })
+	w.Change(func(s *appspec.Spec) { s.NameDisk("second") })
 	next, _ := startReplica(w, 0)
 	if _, _, err := next.OpenHeader(sealed, custody.RootDisk); !errors.Is(err, custody.ErrOlderDisk) {
 		t.Errorf("the discarded disk: %v", err)

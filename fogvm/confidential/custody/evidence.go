@@ -9,6 +9,7 @@ import (
 	"strings"
 
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/reach"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/fogvm/confidential/attest"
@@ -71,7 +72,7 @@ type Verifier struct {
 
 // Verified is what valid evidence shows.
 type Verified struct {
-	Spec crdt.Spec      // the granted release that a replica booted with; for a key keeper, the instance's spec
+	Spec appspec.Spec   // the granted release that a replica booted with; for a key keeper, the instance's spec
 	Pack *rootnode.Root // nil for a key keeper
 	Base *rootnode.Base
 	attest.Facts
@@ -108,7 +109,7 @@ func (v Verifier) readCandidate(instance string, e Evidence, roots Roots) (c *ca
 	}
 	c = &candidate{Verifier: v, Evidence: e, Verified: Verified{Spec: spec}, instance: instance}
 	if e.Launch.IsKeeper() {
-		c.isGranted = slices.ContainsFunc(grantedReleases(spec), func(s crdt.Spec) bool {
+		c.isGranted = slices.ContainsFunc(grantedReleases(spec), func(s appspec.Spec) bool {
 			pack, _, err := roots.Pack(s.Pack)
 			return err == nil && pack.Base.String() == e.Launch.Root
 		})
@@ -122,7 +123,7 @@ func (v Verifier) readCandidate(instance string, e Evidence, roots Roots) (c *ca
 	return c, err
 }
 
-func confidentialSpec(v *crdt.View, instance string) (crdt.Spec, error) {
+func confidentialSpec(v *crdt.View, instance string) (appspec.Spec, error) {
 	spec, known := v.Instance(instance)
 	if !known || spec.Grant == nil {
 		return spec, fmt.Errorf("%.40q is no confidential instance that this version knows", instance)
@@ -217,7 +218,7 @@ func (c *candidate) checkHardware() error {
 }
 
 // PolicyOf returns the conditions of a grant for the hardware.
-func PolicyOf(g *crdt.Grant) attest.Policy {
+func PolicyOf(g *appspec.Grant) attest.Policy {
 	p := attest.Policy{Simulated: g.Simulated, Chips: g.Chips, Time: int64(g.Time), RevocationLists: g.RevocationLists, Firmware: map[string]attest.Levels{}}
 	for family, levels := range g.Firmware {
 		p.Firmware[family] = attest.Levels(levels)
@@ -226,10 +227,10 @@ func PolicyOf(g *crdt.Grant) attest.Policy {
 }
 
 // NewGrant returns a grant with the default conditions. now is in Unix seconds.
-func NewGrant(now int64, simulated bool) *crdt.Grant {
-	g := &crdt.Grant{Simulated: simulated, Time: uint64(max(now, 0)), Firmware: map[string]crdt.FirmwareLevels{}}
+func NewGrant(now int64, simulated bool) *appspec.Grant {
+	g := &appspec.Grant{Simulated: simulated, Time: uint64(max(now, 0)), Firmware: map[string]appspec.FirmwareLevels{}}
 	for family, levels := range attest.DefaultFirmware() {
-		g.Firmware[family] = crdt.FirmwareLevels(levels)
+		g.Firmware[family] = appspec.FirmwareLevels(levels)
 	}
 	return g
 }

@@ -7,7 +7,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/fogvm/confidential/attest"
 	"github.com/formthefog/formation/fogvm/confidential/attest/simulated"
@@ -67,9 +67,9 @@ func byOwner(change func(*World)) func(*World) custody.Request {
 	}
 }
 
-func byGrant(change func(*World, *crdt.Grant)) func(*World) custody.Request {
+func byGrant(change func(*World, *appspec.Grant)) func(*World) custody.Request {
 	return byOwner(func(w *World) {
-		w.Change(func(s *crdt.Spec) { s.Grant = new(*s.Grant); change(w, s.Grant) })
+		w.Change(func(s *appspec.Spec) { s.Grant = new(*s.Grant); change(w, s.Grant) })
 	})
 }
 
@@ -81,7 +81,7 @@ func byReport(change func(*simulated.Report)) func(*World) custody.Request {
 func byLockedPorts(expose ...string) func(*World) custody.Request {
 	return func(w *World) custody.Request {
 		pack := w.NewPack("second", "runtime", run.ConfidentialLocked, "80/tcp public", "81/tcp public")
-		w.Change(func(s *crdt.Spec) { s.Pack, s.Expose = pack, expose })
+		w.Change(func(s *appspec.Spec) { s.Pack, s.Expose = pack, expose })
 		return requestOf(w, w.ReplicaHost("n1", 0))
 	}
 }
@@ -107,9 +107,9 @@ var lies = []lie{
 		s.Roots = w.Roots(s.Launch.Root)
 	})},
 	{"a withdrawn release", "release", byOwner(func(w *World) {
-		w.Change(func(s *crdt.Spec) { s.Pack = w.NewPack("second", "runtime", run.ConfidentialOn) })
+		w.Change(func(s *appspec.Spec) { s.Pack = w.NewPack("second", "runtime", run.ConfidentialOn) })
 	})},
-	{"a withdrawn variable", "release", byOwner(func(w *World) { w.Change(func(s *crdt.Spec) { s.Env = map[string]string{"DEBUG": "0"} }) })},
+	{"a withdrawn variable", "release", byOwner(func(w *World) { w.Change(func(s *appspec.Spec) { s.Env = map[string]string{"DEBUG": "0"} }) })},
 	{"a key keeper with the host's runtime", "release", func(w *World) custody.Request {
 		h, own := w.KeeperHost("n1"), w.NewPack("first", "the host's agent", run.ConfidentialOn)
 		pack, base, err := w.Roots(own).Pack(own)
@@ -123,7 +123,7 @@ var lies = []lie{
 	{"a further port in a locked release", "ports", byLockedPorts("80/tcp public", "81/tcp public", "6379/tcp")},
 	{"such a port without its protocol", "ports", byLockedPorts("80/tcp public", "81/tcp public", "6379")},
 	{"another port as a locked site", "ports", byLockedPorts("81/tcp public", "80/tcp public")},
-	{"no hosts chosen", "hosts chosen", byOwner(func(w *World) { w.Change(func(s *crdt.Spec) { s.Operators = nil }) })},
+	{"no hosts chosen", "hosts chosen", byOwner(func(w *World) { w.Change(func(s *appspec.Spec) { s.Operators = nil }) })},
 	{"a member that is no host", "host", byHost(func(_ *World, h *Host) { h.Node = "stranger" })},
 	{"a removed node", "host", byOwner(func(w *World) { w.Member(stmt.MemberBody{Key: Key("n1"), Revoked: true}) })},
 	{"a host's name without its key", "signature", byRequest(func(r *custody.Request) { r.Evidence.Node = Key("n2") })},
@@ -147,13 +147,13 @@ var lies = []lie{
 	{"debugging", "hardware", byReport(func(r *simulated.Report) { r.Policy |= 1 << 19 })},
 	{"a migration agent", "hardware", byReport(func(r *simulated.Report) { r.Policy |= 1 << 18 })},
 	{"VMPL 1", "hardware", byReport(func(r *simulated.Report) { r.Vmpl = 1 })},
-	{"another chip", "hardware", byGrant(func(_ *World, g *crdt.Grant) { g.Chips = [][]byte{make([]byte, 64)} })},
+	{"another chip", "hardware", byGrant(func(_ *World, g *appspec.Grant) { g.Chips = [][]byte{make([]byte, 64)} })},
 	{"old firmware", "hardware", byHost(func(w *World, h *Host) {
 		var err error
 		h.Processor, err = w.Processor.NewChip(simulated.Options{Levels: &attest.Levels{Boot: 1, SNP: 1, Microcode: 1}})
 		w.Must(err)
 	})},
-	{"a revoked certificate", "hardware", byGrant(func(w *World, g *crdt.Grant) {
+	{"a revoked certificate", "hardware", byGrant(func(w *World, g *appspec.Grant) {
 		at := time.Unix(int64(g.Time), 0)
 		list, err := w.Processor.RevocationList(at.Add(-time.Hour), at.Add(time.Hour), true)
 		w.Must(err)
@@ -188,7 +188,7 @@ func TestEachLieIsRefusedAndPassesAMutantWithoutItsCheck(t *testing.T) {
 func TestEvidenceCountsForBothGrantedReleases(t *testing.T) {
 	w := New(t, run.ConfidentialOn)
 	old := []custody.Request{requestOf(w, w.ReplicaHost("n1", 1)), requestOf(w, w.KeeperHost("n2"))}
-	w.Change(func(s *crdt.Spec) {
+	w.Change(func(s *appspec.Spec) {
 		previous := *s
 		s.Pack, s.VCPU = w.NewPack("second", "newer runtime", run.ConfidentialOn), 2
 		w.Must(s.SetFallback(&previous, nil, time.Minute))
@@ -221,7 +221,7 @@ func TestTheHashOfALaunchNeverChanges(t *testing.T) {
 	w := New(t, run.ConfidentialOn)
 	pack, _, err := w.Roots(w.Spec().Pack).Pack(w.Spec().Pack)
 	w.Must(err)
-	spec := crdt.Spec{ID: strings.Repeat("a", 32), Owner: Key("owner"), Name: "db", Pack: "pack", Env: map[string]string{"B": "2", "A": "1"}, Expose: []string{"80/tcp"}}
+	spec := appspec.Spec{ID: strings.Repeat("a", 32), Owner: Key("owner"), Name: "db", Pack: "pack", Env: map[string]string{"B": "2", "A": "1"}, Expose: []string{"80/tcp"}}
 	l := custody.ReplicaLaunch(w.State.View(), &spec, pack, 1)
 	l.Variables = []string{"TOKEN"}
 	if got := l.HostData(); hex.EncodeToString(got[:]) != "55995b6201a2669e7b3cfa6e5f89ffb3955e08c7b51794ad6cf0eac1127d0562" {

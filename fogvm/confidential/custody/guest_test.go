@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/instancekey"
 	"github.com/formthefog/formation/crdt/seal"
 	"github.com/formthefog/formation/crdt/stmt"
@@ -125,7 +126,7 @@ func TestAGuestTakesNoGrantButItsOwners(t *testing.T) {
 	genuine, keeper := w.Spec(), startKeepers(w)[0]
 	stranger := w.Launch(w.ReplicaHost("stranger", 0))
 	// The owner signs what the host wants, but the host gets only the content.
-	wanted, err := w.Author.Set(w.Instance, func(s *crdt.Spec) { s.Operators = append(s.Operators, Key("stranger")) })
+	wanted, err := w.Author.Set(w.Instance, func(s *appspec.Spec) { s.Operators = append(s.Operators, Key("stranger")) })
 	w.Must(err)
 	last := wanted[len(wanted)-1]
 	st, err := stmt.Verify(last, w.Network.ID())
@@ -150,7 +151,7 @@ func TestAGuestTakesNoGrantButItsOwners(t *testing.T) {
 func TestAnOldGrantDoesNotComeBack(t *testing.T) {
 	w := New(t, run.ConfidentialOn)
 	keepers, outdated := startKeepers(w), w.News()
-	w.Change(func(s *crdt.Spec) { s.Grant = new(*s.Grant); s.Grant.Chips = [][]byte{make([]byte, 64)} })
+	w.Change(func(s *appspec.Spec) { s.Grant = new(*s.Grant); s.Grant.Chips = [][]byte{make([]byte, 64)} })
 	tell(w, keepers[1], w.News())
 	tell(w, keepers[2], w.News())
 	g := w.Launch(w.ReplicaHost("n1", 0))
@@ -197,7 +198,7 @@ func TestAGuestKnowsWhatItsHoldersKnow(t *testing.T) {
 	}
 
 	g = w.Launch(w.ReplicaHost("n1", 0))
-	w.Change(func(s *crdt.Spec) { s.Pack = w.NewPack("mended", "runtime", run.ConfidentialOn) })
+	w.Change(func(s *appspec.Spec) { s.Pack = w.NewPack("mended", "runtime", run.ConfidentialOn) })
 	tell(w, keepers[1], w.News())
 	if u, _ := askAll(w, g, keepers[0]); u != nil || g.Ask(keepers[1]) == "" {
 		t.Error("one host that hides a new release can start the old one")
@@ -236,13 +237,13 @@ func TestOnlyTheFallbackGetsTheFormerSecrets(t *testing.T) {
 	undone := w.ReplicaHost("n1", 0)
 	undone.Start.Previous = true
 	w.AskOwner(running)
-	changed := []crdt.FormerSecret{{Name: "ADDED"}, {Name: old.Name, Env: true, Sum: old.Sum[:]}}
+	changed := []appspec.FormerSecret{{Name: "ADDED"}, {Name: old.Name, Env: true, Sum: old.Sum[:]}}
 	kept := old
 	kept.Name, kept.Env = crdt.FormerSecretName(0), false
 	w.Apply(w.Author.SetSecret(w.Instance, kept))
 	w.SetSecret("PASSWORD", "new", true)
 	w.SetSecret("ADDED", "1", true)
-	w.Change(func(s *crdt.Spec) {
+	w.Change(func(s *appspec.Spec) {
 		previous := *s
 		s.Restart++
 		w.Must(s.SetFallback(&previous, changed, time.Minute))
@@ -257,7 +258,7 @@ func TestOnlyTheFallbackGetsTheFormerSecrets(t *testing.T) {
 		}
 	}
 
-	w.Change(func(s *crdt.Spec) { s.Fallback.Secrets = nil })
+	w.Change(func(s *appspec.Spec) { s.Fallback.Secrets = nil })
 	undone = w.ReplicaHost("n1", 0)
 	undone.Start.Previous = true
 	late := w.Launch(undone)

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/instancekey"
 	"github.com/formthefog/formation/crdt/seal"
 	"github.com/formthefog/formation/crdt/stmt"
@@ -112,7 +113,7 @@ func (k *knowledge) answer(r Request, key instancekey.Key, from stmt.Key) (Answe
 	if _, err := (Verifier{view, k.vendor}).Verify(r.Instance, r.Evidence, r.Roots); err != nil {
 		return Answer{}, err
 	}
-	doc, err := crdt.ParseDocID(r.Instance)
+	doc, err := appspec.ParseDocID(r.Instance)
 	if err != nil {
 		return Answer{}, err
 	}

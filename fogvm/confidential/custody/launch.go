@@ -5,6 +5,7 @@ import (
 	"slices"
 
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/internal/lists"
 	"github.com/formthefog/formation/store/rootnode"
@@ -47,7 +48,7 @@ func KeeperLaunch(network stmt.NetworkID, owner stmt.Key, base string) Launch {
 }
 
 // ReplicaLaunch returns the launch of a slot. spec is the instance's in v, or its Previous; pack is that spec's.
-func ReplicaLaunch(v *crdt.View, spec *crdt.Spec, pack *rootnode.Root, slot int) Launch {
+func ReplicaLaunch(v *crdt.View, spec *appspec.Spec, pack *rootnode.Root, slot int) Launch {
 	l := Launch{Network: v.Network(), Owner: spec.Owner, Root: spec.Pack, Instance: spec.ID, Slot: slot, Settings: settingsOf(spec)}
 	if pack.Run.Confidential == run.ConfidentialLocked {
 		secrets, _ := v.ReleaseSecrets(spec)
@@ -75,7 +76,7 @@ func (l Launch) HostData() [32]byte {
 
 // settingsOf hashes the values of a spec that decide, beside its pack, what a guest runs and on which disk.
 // Guests of all versions must agree on it.
-func settingsOf(s *crdt.Spec) stmt.ID {
+func settingsOf(s *appspec.Spec) stmt.ID {
 	b := stmt.AppendText(stmt.AppendText([]byte("formation/settings-of-spec/1\x00"), s.Name), s.Disk)
 	b = stmt.AppendUint(stmt.AppendUint(b, s.Recreate), uint64(CPUsOf(s)))
 	variables := make([]string, 0, len(s.Env))
@@ -93,21 +94,21 @@ func settingsOf(s *crdt.Spec) stmt.ID {
 }
 
 // CPUsOf returns the number of a replica's processors, which its measurement includes.
-func CPUsOf(s *crdt.Spec) int { return max(s.VCPU, 1) }
+func CPUsOf(s *appspec.Spec) int { return max(s.VCPU, 1) }
 
 // grantedReleases returns an instance's spec, and the spec that it may fall back to.
-func grantedReleases(spec crdt.Spec) []crdt.Spec {
+func grantedReleases(spec appspec.Spec) []appspec.Spec {
 	if previous, has := spec.Previous(); has {
-		return []crdt.Spec{spec, previous}
+		return []appspec.Spec{spec, previous}
 	}
-	return []crdt.Spec{spec}
+	return []appspec.Spec{spec}
 }
 
 // findRelease returns the granted release that a replica was launched with; see Start.Previous.
-func findRelease(spec crdt.Spec, l Launch, prefersPrevious bool) (crdt.Spec, bool) {
+func findRelease(spec appspec.Spec, l Launch, prefersPrevious bool) (appspec.Spec, bool) {
 	releases := grantedReleases(spec)
 	if prefersPrevious {
 		slices.Reverse(releases)
 	}
-	return lists.Find(releases, func(s crdt.Spec) bool { return s.Pack == l.Root && settingsOf(&s) == l.Settings })
+	return lists.Find(releases, func(s appspec.Spec) bool { return s.Pack == l.Root && settingsOf(&s) == l.Settings })
 }

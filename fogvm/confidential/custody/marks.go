@@ -12,6 +12,7 @@ import (
 	"strings"
 
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/instancekey"
 	"github.com/formthefog/formation/crdt/stmt"
 )
@@ -35,7 +36,7 @@ const (
 )
 
 // rootDiskOf names a release's root disk. The owner asks for an empty one by changing these values.
-func rootDiskOf(s *crdt.Spec) string {
+func rootDiskOf(s *appspec.Spec) string {
 	return "root/" + s.Disk + "/" + strconv.FormatUint(s.Recreate, 10)
 }
 
@@ -72,7 +73,7 @@ func (m Mark) binds(v *crdt.View) bool {
 	if err != nil || m.Slot >= spec.Replicas || m.Rewinds < spec.Grant.Slot(m.Slot).Rewinds {
 		return false
 	}
-	return m.Disk == volumesDisk || slices.ContainsFunc(grantedReleases(spec), func(s crdt.Spec) bool { return rootDiskOf(&s) == m.Disk })
+	return m.Disk == volumesDisk || slices.ContainsFunc(grantedReleases(spec), func(s appspec.Spec) bool { return rootDiskOf(&s) == m.Disk })
 }
 
 // Marks has the newest mark of each disk. The zero value is empty. It is not safe for concurrent use.

@@ -5,7 +5,7 @@ import (
 	"fmt"
 	"slices"
 
-	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/instancekey"
 	"github.com/formthefog/formation/crdt/seal"
 	"github.com/formthefog/formation/crdt/stmt"
@@ -20,7 +20,7 @@ type Unlocked struct {
 	Network Network
 	Launch  Launch
 	Node    stmt.Key
-	Spec    crdt.Spec // the granted release of the launch
+	Spec    appspec.Spec // the granted release of the launch
 	Pack    *rootnode.Root
 	Base    *rootnode.Base
 	Key     instancekey.Key
@@ -73,7 +73,7 @@ func (g *Guest) tryUnlock() {
 
 // HasEnoughAnswers reports whether a replica may open its disks after answers from these nodes, or the owner. With
 // copies it needs a majority of the voters, so that no single host chooses which marks it sees.
-func HasEnoughAnswers(spec *crdt.Spec, from []stmt.Key) bool {
+func HasEnoughAnswers(spec *appspec.Spec, from []stmt.Key) bool {
 	if !spec.HasCopies() || len(spec.Voters) == 0 || slices.Contains(from, spec.Owner) {
 		return len(from) > 0
 	}
@@ -109,7 +109,7 @@ func (g *Guest) Secrets() (all []Secret, err error) {
 	}
 	secrets, _ := view.ReleaseSecrets(&u.Spec)
 	for _, s := range secrets {
-		if s.Name == crdt.BackupsSecret || u.IsLocked() && (s.Env && !slices.Contains(u.Launch.Variables, s.Name) || run.PrivateArchiveOf(s.Name) != "") {
+		if s.Name == appspec.BackupsSecret || u.IsLocked() && (s.Env && !slices.Contains(u.Launch.Variables, s.Name) || run.PrivateArchiveOf(s.Name) != "") {
 			continue
 		}
 		frame, err := seal.Open(identity, s.Box, s.Sum)
@@ -132,7 +132,7 @@ func (g *Guest) Public() (statements [][]byte, roots Roots, err error) {
 	if u == nil {
 		return nil, nil, errNotUnlocked
 	}
-	doc, err := crdt.ParseDocID(u.Launch.Instance)
+	doc, err := appspec.ParseDocID(u.Launch.Instance)
 	if err != nil {
 		return nil, nil, err
 	}

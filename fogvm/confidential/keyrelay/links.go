@@ -6,7 +6,7 @@ import (
 	"slices"
 	"time"
 
-	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/internal/lists"
 	"github.com/formthefog/formation/internal/wakeup"
@@ -18,7 +18,7 @@ const (
 	minExchangePause = time.Second
 	exchangeInterval = 30 * time.Second
 	// maxReportMarks allows each slot the marks of its volumes, and of the root disks of two releases.
-	maxReportMarks = 3 * crdt.MaxReplicas
+	maxReportMarks = 3 * appspec.MaxReplicas
 	maxReports     = 1024
 )
 

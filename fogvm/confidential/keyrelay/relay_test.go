@@ -14,6 +14,7 @@ import (
 	"time"
 
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/fogvm/confidential/attest"
 	"github.com/formthefog/formation/fogvm/confidential/custody"
@@ -41,7 +42,7 @@ func (r *rig) View() *crdt.View {
 func (r *rig) GrantStatements(instance string, nodes []stmt.Key) [][]byte {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	doc, _ := crdt.ParseDocID(instance)
+	doc, _ := appspec.ParseDocID(instance)
 	return r.State.GrantStatements(doc, nodes)
 }
 
@@ -175,7 +176,7 @@ func TestASilentVoterDelaysNobody(t *testing.T) {
 
 func TestKeyKeepersPassTheKeyToANewRuntime(t *testing.T) {
 	inRig(t, func(t *testing.T, r *rig) {
-		r.Change(func(s *crdt.Spec) { s.Pack = r.NewPack("second", "newer runtime", run.ConfidentialOn) })
+		r.Change(func(s *appspec.Spec) { s.Pack = r.NewPack("second", "newer runtime", run.ConfidentialOn) })
 		for _, node := range hosts {
 			r.bootKeeper(node, "newer")
 		}
@@ -212,7 +213,7 @@ func TestTheClaimSaysWhyTheGrantRefusesAGuest(t *testing.T) {
 		allowChips := func(chips ...[]byte) {
 			r.mu.Lock()
 			defer r.mu.Unlock()
-			r.Change(func(s *crdt.Spec) {
+			r.Change(func(s *appspec.Spec) {
 				s.Grant = new(*s.Grant)
 				s.Grant.Chips = chips
 			})

@@ -4,7 +4,7 @@ import (
 	"os"
 	"testing"
 
-	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/fogvm/confidential/custody"
 	"github.com/formthefog/formation/fogvm/guestwire"
 	"github.com/formthefog/formation/store/run"
@@ -23,7 +23,7 @@ func TestFilesOfACloneDoNotPassAsThoseOfItsSource(t *testing.T) {
 	header := s.readFile(volumes)[:64<<10]
 	s.copyFile(s.path(guestwire.DiskSerial), s.path("source's root"))
 
-	s.Change(func(spec *crdt.Spec) {
+	s.Change(func(spec *appspec.Spec) {
 		spec.Grant = custody.Inherit(spec.Grant, s.InstanceKey(), 1, s.InstanceKey(), 0)
 	})
 	use(1, `cat /data/file; echo clone >/data/file`, "source")

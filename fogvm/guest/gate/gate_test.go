@@ -11,7 +11,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/fogvm/confidential/custody"
 	"github.com/formthefog/formation/fogvm/confidential/custody/custodytest"
@@ -164,7 +164,7 @@ func TestRefusedDiskIsTriedAgainAfterNews(t *testing.T) {
 	if _, err := h.openAs("n1", ownerstream.Request{Status: true}); codes.Of(err) != codes.NotAllowed {
 		t.Errorf("the node as the owner: %v", err)
 	}
-	h.Change(func(s *crdt.Spec) { s.Grant = custody.Rewind(s.Grant, 0) })
+	h.Change(func(s *appspec.Spec) { s.Grant = custody.Rewind(s.Grant, 0) })
 	h.call(custody.Call{News: h.News()})
 	h.waitUntil("the agent's start", func() bool { return m.steps.contains("[agent]") })
 }

@@ -16,7 +16,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/fogvm/confidential/attest/simulated"
 	"github.com/formthefog/formation/fogvm/confidential/custody"
@@ -70,7 +70,7 @@ func newSite(t *testing.T, cfg rootnode.RunConfig) *site {
 	rawPack, packID, err := s.pack.Encode()
 	s.Must(err)
 	s.roots = custody.Roots{rawPack, rawBase}
-	id, raws, err := s.Author.Create(crdt.Spec{
+	id, raws, err := s.Author.Create(appspec.Spec{
 		Name: "app", Pack: packID.String(), Replicas: 2, Operators: []stmt.Key{custodytest.Key("n1")}, Grant: custody.NewGrant(grantTime, true),
 	})
 	s.Apply(raws, err)

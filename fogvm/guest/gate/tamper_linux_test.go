@@ -9,7 +9,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/fogvm/confidential/custody"
 	"github.com/formthefog/formation/fogvm/guestwire"
 	"github.com/formthefog/formation/fogvm/guestwire/ownerstream"
@@ -90,7 +90,7 @@ func checkHostsKeyIsIgnored(h *hostSide) {
 	h.Helper()
 	hosts, owners := guestwire.NewHostKeySeed().Public(), guestwire.NewHostKeySeed().Public()
 	search := func(key string) string { return `grep -rqsF '` + key + `' /run/formation/authorized_keys.d` }
-	h.Change(func(spec *crdt.Spec) { spec.SSHKeys = []string{owners} })
+	h.Change(func(spec *appspec.Spec) { spec.SSHKeys = []string{owners} })
 	h.call(custody.Call{News: h.News()})
 	h.expect(`for i in $(seq 300); do `+search(owners)+` && echo written && break; sleep 0.2; done`, "written")
 	h.Must(h.conn.Authorize([]string{hosts}))
@@ -105,7 +105,7 @@ func TestLockedImageShutsItsOwnerOut(t *testing.T) {
 	cfg.Entrypoint = append([]string{"sh", "-c", `grep -q ' /data btrfs rw,nosuid,nodev,noexec' /proc/mounts && ln -s /proc /data/link && test -e /data/link/1 && ! test -e /run/formation/disk/log/app.log && ! grep -qE ':(0016|FDFE) ' /proc/net/tcp* && exec "$@"`, "sh"}, cfg.Entrypoint...)
 	cfg.Expose = append([]rootnode.Port{{Port: 8079, Proto: "tcp", Public: true}}, cfg.Expose...) // the site, so that the others stay raw
 	s := newRareSite(t, cfg)
-	s.Change(func(spec *crdt.Spec) { spec.Expose = []string{"8079/tcp public", "8080/tcp public", "8081/tcp"} })
+	s.Change(func(spec *appspec.Spec) { spec.Expose = []string{"8079/tcp public", "8080/tcp public", "8081/tcp"} })
 	q, h := s.boot(s.honestLaunch(0))
 	if status := h.awaitStatus(guestwire.PhaseReady, ""); status.SSHHostKey != "" {
 		t.Errorf("the status is %+v", status)
@@ -167,7 +167,7 @@ func TestOlderDiskWaitsForTheOwnerAndDamagedDataIsRefused(t *testing.T) {
 	s.Must(os.Truncate(volumes, 2*diskBytes))
 	q, h = s.boot(s.honestLaunch(0))
 	h.awaitStatus(guestwire.PhaseStarting, "form secret sync app --accept-disk")
-	s.Change(func(spec *crdt.Spec) { spec.Grant = custody.Rewind(spec.Grant, 0) })
+	s.Change(func(spec *appspec.Spec) { spec.Grant = custody.Rewind(spec.Grant, 0) })
 	h.call(custody.Call{News: s.News()})
 	if status := h.awaitStatus(guestwire.PhaseReady, ""); status.Volumes.Bytes <= diskBytes {
 		t.Errorf("the volumes have not grown: %+v", status)

@@ -5,20 +5,20 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/store/run"
 )
 
 func TestConfidentialGuestAdmitsOnlyPeersThatNoHostCanPoseAs(t *testing.T) {
 	w := newWorld(t)
-	create := func(name string, grant *crdt.Grant) string {
-		id, raws, err := w.olga.Create(crdt.Spec{Name: name, Replicas: 1, Grant: grant})
+	create := func(name string, grant *appspec.Grant) string {
+		id, raws, err := w.olga.Create(appspec.Spec{Name: name, Replicas: 1, Grant: grant})
 		w.publishAll(raws, err)
 		return id
 	}
 	pin := w.pin()
-	pin.Instance = create("vault", &crdt.Grant{Time: 1, PlainPeers: []string{"app"}})
-	hidden, simulated := create("hidden", &crdt.Grant{Time: 1}), create("simulated", &crdt.Grant{Time: 1, Simulated: true})
+	pin.Instance = create("vault", &appspec.Grant{Time: 1, PlainPeers: []string{"app"}})
+	hidden, simulated := create("hidden", &appspec.Grant{Time: 1}), create("simulated", &appspec.Grant{Time: 1, Simulated: true})
 	v := NewVerifier(pin)
 	v.guarded = true
 	old := w.host.MeshStatements(pub("olga"))
@@ -28,7 +28,7 @@ func TestConfidentialGuestAdmitsOnlyPeersThatNoHostCanPoseAs(t *testing.T) {
 	}
 
 	// The owner drops the name. The gate knows that, and the host replays the old statements.
-	w.publishAll(w.olga.Set(pin.Instance, func(s *crdt.Spec) { s.Grant = &crdt.Grant{Key: s.Grant.Key, Time: 2} }))
+	w.publishAll(w.olga.Set(pin.Instance, func(s *appspec.Spec) { s.Grant = &appspec.Grant{Key: s.Grant.Key, Time: 2} }))
 	m := New(Config{Log: slog.New(slog.DiscardHandler)})
 	m.Learn(w.host.OwnerStatements(pub("olga")))
 	m.applyLearned(v)
@@ -43,13 +43,13 @@ func TestConfidentialGuestAdmitsOnlyPeersThatNoHostCanPoseAs(t *testing.T) {
 
 func TestConfidentialGuestLogsEachRefusedInstanceOnce(t *testing.T) {
 	w := newWorld(t)
-	create := func(name string, grant *crdt.Grant) string {
-		id, raws, err := w.olga.Create(crdt.Spec{Name: name, Replicas: 1, Grant: grant})
+	create := func(name string, grant *appspec.Grant) string {
+		id, raws, err := w.olga.Create(appspec.Spec{Name: name, Replicas: 1, Grant: grant})
 		w.publishAll(raws, err)
 		return id
 	}
 	cfg := w.config()
-	cfg.Instance, cfg.Confidential = create("vault", &crdt.Grant{Time: 1, PlainPeers: []string{"named"}}), run.ConfidentialOn
+	cfg.Instance, cfg.Confidential = create("vault", &appspec.Grant{Time: 1, PlainPeers: []string{"named"}}), run.ConfidentialOn
 	b := boot(t, t.TempDir(), cfg)
 	check(t, b.err)
 	var log strings.Builder
@@ -68,12 +68,12 @@ func TestConfidentialGuestLogsEachRefusedInstanceOnce(t *testing.T) {
 	}
 	expect("app")
 	create("named", nil)
-	create("hidden", &crdt.Grant{Time: 1})
+	create("hidden", &appspec.Grant{Time: 1})
 	expect("")
 	for _, name := range strings.Fields("g f e d c b a") {
 		create(name, nil)
 	}
 	expect("a, b, c, d, e and 2 more")
-	w.publishAll(w.olga.Set(cfg.Instance, func(s *crdt.Spec) { s.Grant = &crdt.Grant{Key: s.Grant.Key, Time: 2} }))
+	w.publishAll(w.olga.Set(cfg.Instance, func(s *appspec.Spec) { s.Grant = &appspec.Grant{Key: s.Grant.Key, Time: 2} }))
 	expect("named")
 }

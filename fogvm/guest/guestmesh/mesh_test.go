@@ -18,6 +18,7 @@ import (
 	"golang.org/x/time/rate"
 
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/fogvm/guestwire"
 	"github.com/formthefog/formation/internal/testing/testwait"
@@ -206,7 +207,7 @@ func TestIdentityIsPinned(t *testing.T) {
 	if b := boot(t, dir, w.config()); b.err != nil {
 		t.Fatal(b.err)
 	}
-	other, raws, err := w.olga.Create(crdt.Spec{Name: "db"})
+	other, raws, err := w.olga.Create(appspec.Spec{Name: "db"})
 	w.publishAll(raws, err)
 	for _, tt := range []struct {
 		what   string

@@ -5,7 +5,7 @@ import (
 	"net/netip"
 	"slices"
 
-	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/names"
 	"github.com/formthefog/formation/crdt/reach"
 	"github.com/formthefog/formation/fogvm/guestwire"
@@ -83,7 +83,7 @@ type verifiedNames struct {
 
 // Replicas counts the running replicas of a project's service as ready while none is: the
 // members of a cluster must find each other to become ready.
-func (p verifiedNames) Replicas(spec *crdt.Spec) []reach.Party {
+func (p verifiedNames) Replicas(spec *appspec.Spec) []reach.Party {
 	all := reach.Replicas(p.roundView, *spec)
 	serves := func(r reach.Party) bool { return r.Ready && p.addresses[string(r.Identity())].V6.IsValid() }
 	if p.project.hasInstance(spec.Name) && !slices.ContainsFunc(all, serves) {

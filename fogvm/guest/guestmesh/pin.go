@@ -6,7 +6,7 @@ import (
 	"io/fs"
 	"path/filepath"
 
-	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/fogvm/guestwire"
 	"github.com/formthefog/formation/internal/jsonfile"
@@ -35,13 +35,13 @@ func pinOf(cfg guestwire.Config) (Pin, error) {
 	}
 	m := cfg.Mesh
 	p := Pin{Network: m.Network, Root: m.Root, Settings: m.Settings, Owner: m.Owner, Node: m.Node, Instance: cfg.Instance, Slot: cfg.Slot}
-	if _, err := crdt.ParseDocID(p.Instance); err != nil {
+	if _, err := appspec.ParseDocID(p.Instance); err != nil {
 		return Pin{}, fmt.Errorf("mesh: instance: %w", err)
 	}
 	if err := p.Check(); err != nil {
 		return Pin{}, fmt.Errorf("mesh: %w", err)
 	}
-	if len(p.Network) > maxNetwork || p.Owner.IsZero() || p.Node.IsZero() || p.Slot < 0 || p.Slot >= crdt.MaxReplicas {
+	if len(p.Network) > maxNetwork || p.Owner.IsZero() || p.Node.IsZero() || p.Slot < 0 || p.Slot >= appspec.MaxReplicas {
 		return Pin{}, errors.New("mesh: the configuration names no network, owner, node or slot")
 	}
 	return p, nil

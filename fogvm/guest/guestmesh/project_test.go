@@ -11,6 +11,7 @@ import (
 	"github.com/miekg/dns"
 
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/fogvm/guestwire"
 	"github.com/formthefog/formation/store/run"
 	"github.com/formthefog/formation/wg"
@@ -27,7 +28,7 @@ func TestNamesOfAProject(t *testing.T) {
 	ask := b.serveNames()
 	var db string
 	for _, name := range []string{"my-db", "blog-my-db", "shop-my-db"} {
-		id, raws, err := w.olga.Create(crdt.Spec{Name: name, Replicas: 2})
+		id, raws, err := w.olga.Create(appspec.Spec{Name: name, Replicas: 2})
 		w.publishAll(raws, err)
 		db = id
 	}
@@ -88,16 +89,16 @@ func TestNamesOfAProject(t *testing.T) {
 func TestAnAppStartsAHandshakeWithATask(t *testing.T) {
 	task := map[string]string{guestwire.TaskVariable: guestwire.Task{ID: "a", Source: "b"}.String()}
 	for name, c := range map[string]struct {
-		own, other crdt.Spec
+		own, other appspec.Spec
 		starts     bool
 	}{
-		"a task":                       {other: crdt.Spec{Env: task}, starts: true},
+		"a task":                       {other: appspec.Spec{Env: task}, starts: true},
 		"not with another app":         {},
-		"not if the app itself sleeps": {own: crdt.Spec{Sleep: 60}, other: crdt.Spec{Env: task}},
+		"not if the app itself sleeps": {own: appspec.Spec{Sleep: 60}, other: appspec.Spec{Env: task}},
 	} {
 		t.Run(name, func(t *testing.T) {
 			w := newWorld(t)
-			create := func(name string, s crdt.Spec) string {
+			create := func(name string, s appspec.Spec) string {
 				s.Name, s.Replicas = name, 1
 				id, raws, err := w.olga.Create(s)
 				w.publishAll(raws, err)

@@ -12,6 +12,7 @@ import (
 	"pgregory.net/rapid"
 
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/fogvm/guestwire"
 )
@@ -28,13 +29,13 @@ func history(w *world) (states [][][]byte) {
 	then()
 	w.publishAll(w.olga.RemoveDevice(pub("laptop")))
 	then()
-	id, raws, err := w.olga.Create(crdt.Spec{Name: "db", Replicas: 1})
+	id, raws, err := w.olga.Create(appspec.Spec{Name: "db", Replicas: 1})
 	w.publishAll(raws, err)
 	w.claim("two", crdt.Claim{Instance: id, MeshKey: encodeKey(meshKey("guest-db"))})
 	then()
 	w.member(stmt.MemberBody{Key: pub("two"), Role: stmt.RoleNode, Revoked: true})
 	then()
-	w.publishAll(w.olga.Set(w.id, func(s *crdt.Spec) { s.Replicas = 1 }))
+	w.publishAll(w.olga.Set(w.id, func(s *appspec.Spec) { s.Replicas = 1 }))
 	then()
 	w.publishAll(w.olga.Delete(w.id))
 	then()
@@ -160,7 +161,7 @@ func TestCostOfRounds(t *testing.T) {
 		var claims []crdt.Claim
 		var ids []string
 		for i := range instances {
-			id, raws, err := w.olga.Create(crdt.Spec{Name: fmt.Sprint("big", i), Replicas: 32})
+			id, raws, err := w.olga.Create(appspec.Spec{Name: fmt.Sprint("big", i), Replicas: 32})
 			w.publishAll(raws, err)
 			ids = append(ids, id)
 			for slot := range 32 {

@@ -6,6 +6,7 @@ import (
 	"strconv"
 
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/names"
 	"github.com/formthefog/formation/crdt/reach"
 	"github.com/formthefog/formation/fogvm/guestwire"
@@ -22,15 +23,15 @@ type serviceRouter interface {
 }
 
 // serviceAddresses returns the services of an instance, and their addresses in one slot.
-func (m *Mesh) serviceAddresses(spec crdt.Spec, slot int) ([]names.Service, []netip.Addr) {
+func (m *Mesh) serviceAddresses(spec appspec.Spec, slot int) ([]names.Service, []netip.Addr) {
 	services := names.Services(spec.Name, spec.Env)
 	list := lists.Map(services, func(s names.Service) string { return s.Name })
 	return services, guestwire.ServiceAddresses(m.space.Prefix4(), spec.ID, slot, list)
 }
 
 // listSharedVMs returns the owner's instances that run several services. m.mu is held.
-func (m *Mesh) listSharedVMs() []crdt.Spec {
-	return slices.DeleteFunc(slices.Clone(m.verifier.currentView().Instances()), func(s crdt.Spec) bool {
+func (m *Mesh) listSharedVMs() []appspec.Spec {
+	return slices.DeleteFunc(slices.Clone(m.verifier.currentView().Instances()), func(s appspec.Spec) bool {
 		return s.Owner != m.pin.Owner || s.Env[names.ServicesVariable] == ""
 	})
 }
@@ -93,7 +94,7 @@ func (m *Mesh) pointToServices(all []names.Name) {
 
 // findRunningRelease returns the previous spec while a slot still runs that, or again after an undo.
 // Its VM has no addresses for the services that the new release adds.
-func findRunningRelease(spec crdt.Spec, claims []crdt.Claim, slot int) crdt.Spec {
+func findRunningRelease(spec appspec.Spec, claims []crdt.Claim, slot int) appspec.Spec {
 	previous, ok := spec.Previous()
 	if ok && previous.Pack != spec.Pack && slices.ContainsFunc(claims, func(c crdt.Claim) bool { return c.Slot == slot && c.Ready && c.Pack == previous.Pack }) {
 		return previous

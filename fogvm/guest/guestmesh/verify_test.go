@@ -7,6 +7,7 @@ import (
 	"testing"
 
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/authors"
 	"github.com/formthefog/formation/crdt/statesync"
 	"github.com/formthefog/formation/crdt/stmt"
@@ -27,7 +28,7 @@ func TestPeersFollowTheSwarm(t *testing.T) {
 		}, "laptop=laptop phone=phone app/1=guest-two"},
 		{"the laptop is removed", func(w *world) { w.publishAll(w.olga.RemoveDevice(pub("laptop"))) }, "app/1=guest-two"},
 		{"another instance", func(w *world) {
-			id, raws, err := w.olga.Create(crdt.Spec{Name: "db", Replicas: 1})
+			id, raws, err := w.olga.Create(appspec.Spec{Name: "db", Replicas: 1})
 			w.publishAll(raws, err)
 			w.claim("three", crdt.Claim{Instance: id, MeshKey: encodeKey(meshKey("guest-three"))})
 		}, ""}, // order depends on the instance's ID: compared below
@@ -41,9 +42,9 @@ func TestPeersFollowTheSwarm(t *testing.T) {
 		}, "laptop=laptop"},
 		{"the other node is revoked", func(w *world) { w.member(stmt.MemberBody{Key: pub("two"), Role: stmt.RoleNode, Revoked: true}) }, "laptop=laptop"},
 		{"the owner restricts the operators", func(w *world) {
-			w.publishAll(w.olga.Set(w.id, func(s *crdt.Spec) { s.Operators = []stmt.Key{pub("one")} }))
+			w.publishAll(w.olga.Set(w.id, func(s *appspec.Spec) { s.Operators = []stmt.Key{pub("one")} }))
 		}, "laptop=laptop"},
-		{"scaled down", func(w *world) { w.publishAll(w.olga.Set(w.id, func(s *crdt.Spec) { s.Replicas = 1 })) }, "laptop=laptop"},
+		{"scaled down", func(w *world) { w.publishAll(w.olga.Set(w.id, func(s *appspec.Spec) { s.Replicas = 1 })) }, "laptop=laptop"},
 		{"deleted", func(w *world) { w.publishAll(w.olga.Delete(w.id)) }, ""},
 	} {
 		t.Run(tt.name, func(t *testing.T) {
@@ -121,7 +122,7 @@ func TestHostsThatLie(t *testing.T) {
 			return [][]byte{raw}
 		}, stmt.ErrAuthority, ""},
 		{"a spec with more replicas, signed by the host", func(w *world) [][]byte {
-			raws, err := w.author("olga").Set(w.id, func(s *crdt.Spec) { s.Replicas = 64 })
+			raws, err := w.author("olga").Set(w.id, func(s *appspec.Spec) { s.Replicas = 64 })
 			return [][]byte{forged(w.t, last(raws, err), "one")}
 		}, ErrUnwanted, ""},
 		{"statements of another network", func(w *world) [][]byte {

@@ -17,7 +17,7 @@ import (
 	"testing/synctest"
 	"time"
 
-	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/names"
 	"github.com/formthefog/formation/fogvm/confidential/chainfile"
 	"github.com/formthefog/formation/fogvm/confidential/custody"
@@ -170,7 +170,7 @@ func TestOnlyRequestsForItsOwnSiteReachTheApp(t *testing.T) {
 func TestAGuestServesTheDomainsThatItsOwnerHasSigned(t *testing.T) {
 	inRig(t, func(r *rig) {
 		for _, domains := range [][]string{nil, {"shop.test"}, {"other.test"}} {
-			r.Change(func(s *crdt.Spec) { s.Domains = domains })
+			r.Change(func(s *appspec.Spec) { s.Domains = domains })
 			r.site.cfg.Guest.Handle(custody.Call{News: r.News()})
 			if _, err := r.visit(sitelink.Hello{Name: "shop.test"}, "shop.test"); (err == nil) != slices.Contains(domains, "shop.test") {
 				r.Errorf("with the domains %q, the handshake gives %v", domains, err)
@@ -191,7 +191,7 @@ func TestVisitorsDoNotLearnWhyTheAppIsDown(t *testing.T) {
 func TestTheAppNeverAnswersForTheChain(t *testing.T) {
 	inRig(t, func(r *rig) {
 		for _, isPublic := range []bool{false, true, false} {
-			r.Change(func(s *crdt.Spec) { s.PublicChain = isPublic })
+			r.Change(func(s *appspec.Spec) { s.PublicChain = isPublic })
 			r.site.cfg.Guest.Handle(custody.Call{News: r.News()})
 			status, body := r.get("", siteName, chainfile.Path)
 			if want := map[bool]int{true: http.StatusOK, false: http.StatusNotFound}[isPublic]; status != want || strings.Contains(body, string(r.status().Key)) != isPublic {

@@ -9,6 +9,7 @@ import (
 	"strings"
 
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/names"
 	"github.com/formthefog/formation/crdt/reach"
 	"github.com/formthefog/formation/crdt/variable"
@@ -23,7 +24,7 @@ const volumesLabel = "formd.volumes"
 
 // Of returns the configuration of the guest in a slot. root is the spec's whole pack. The caller adds
 // what belongs to the slot or the node: the SSH host key and the mesh. It also calls OpenVariables.
-func Of(s *crdt.Spec, root *rootnode.Root, slot int) guestwire.Config {
+func Of(s *appspec.Spec, root *rootnode.Root, slot int) guestwire.Config {
 	root, task := reduceForTask(s, root)
 	g := guestConfig(s, root, slot)
 	g.Task = task
@@ -55,14 +56,14 @@ func OpenVariables(g *guestwire.Config, open func(variable.Sealed) (string, erro
 
 // Pack returns the part of a pack that an instance runs, with the layers and volumes that its guest
 // gets. That is the whole pack, unless the instance is a task.
-func Pack(s *crdt.Spec, root *rootnode.Root) *rootnode.Root {
+func Pack(s *appspec.Spec, root *rootnode.Root) *rootnode.Root {
 	root, _ = reduceForTask(s, root)
 	return root
 }
 
 // reduceForTask removes the entrypoint, health check, ports and volumes from a pack if the instance
 // is a task of form run. A builder is a task whose spec asks for volumes, and keeps them. For other instances it returns the pack itself and no task.
-func reduceForTask(s *crdt.Spec, root *rootnode.Root) (*rootnode.Root, *guestwire.Task) {
+func reduceForTask(s *appspec.Spec, root *rootnode.Root) (*rootnode.Root, *guestwire.Task) {
 	task, ok := guestwire.ParseTask(s.Env)
 	if !ok {
 		return root, nil
@@ -87,7 +88,7 @@ func reduceForTask(s *crdt.Spec, root *rootnode.Root) (*rootnode.Root, *guestwir
 
 // guestConfig returns the pack's run configuration, with the spec's environment, ports and keys
 // added.
-func guestConfig(s *crdt.Spec, root *rootnode.Root, slot int) guestwire.Config {
+func guestConfig(s *appspec.Spec, root *rootnode.Root, slot int) guestwire.Config {
 	run := &root.Run
 	g := guestwire.Config{
 		Hostname: s.Name, Instance: s.ID, Name: root.Name, Slot: slot, SSHKeys: s.SSHKeys,
@@ -172,7 +173,7 @@ func guestHealth(h *rootnode.Health) *guestwire.Health {
 func ceilSeconds(ms int64) int { return int((ms + 999) / 1000) }
 
 // holdOf returns why the guests of an instance must not run its app, or nil.
-func holdOf(s *crdt.Spec) *guestwire.Hold {
+func holdOf(s *appspec.Spec) *guestwire.Hold {
 	awaited, again := s.Env[guestwire.VolumesVariable] == guestwire.VolumesAwaited, s.Env[guestwire.VolumesCommand]
 	switch {
 	case awaited && (again != "" || len(s.HeldFor) == 0):
@@ -184,7 +185,7 @@ func holdOf(s *crdt.Spec) *guestwire.Hold {
 			}
 		}
 		return &guestwire.Hold{Code: codes.AwaitsData, Reason: reason}
-	case slices.Contains(s.HeldFor, crdt.UnknownSecrets):
+	case slices.Contains(s.HeldFor, appspec.UnknownSecrets):
 		return &guestwire.Hold{Code: codes.Held, Reason: "its app is held until its secrets are set; once it has all that it needs: form start " + s.Name}
 	case len(s.HeldFor) > 0:
 		return &guestwire.Hold{Code: codes.Held, Reason: HeldReason(s.HeldFor)}
@@ -201,7 +202,7 @@ func HeldReason(names []string) string {
 const serviceVariable = "FORM_SERVICE"
 
 // guestServices returns the configuration of each service that shares the VM, as if it had its own instance.
-func guestServices(s *crdt.Spec, root *rootnode.Root, slot int) (out []guestwire.Service) {
+func guestServices(s *appspec.Spec, root *rootnode.Root, slot int) (out []guestwire.Service) {
 	known := names.Services(s.Name, s.Env)
 	var folders map[string]string
 	if at := slices.IndexFunc(root.Run.Labels, func(l rootnode.EnvVar) bool { return l.Key == guestwire.ServiceFoldersLabel }); at >= 0 {

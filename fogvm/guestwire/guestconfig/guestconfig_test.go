@@ -4,7 +4,7 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/fogvm/guestwire"
 	"github.com/formthefog/formation/internal/codes"
 	"github.com/formthefog/formation/internal/fence"
@@ -15,7 +15,7 @@ import (
 
 // While volumes are being restored, no program of the pack runs that could initialise them.
 func TestNothingRunsWhileVolumesAreAwaited(t *testing.T) {
-	spec := &crdt.Spec{ID: "id", Name: "db", Env: map[string]string{guestwire.VolumesVariable: guestwire.VolumesAwaited, guestwire.VolumesCommand: "form restore 'my db'"}}
+	spec := &appspec.Spec{ID: "id", Name: "db", Env: map[string]string{guestwire.VolumesVariable: guestwire.VolumesAwaited, guestwire.VolumesCommand: "form restore 'my db'"}}
 	root := &rootnode.Root{Run: rootnode.RunConfig{Entrypoint: []string{"postgres"}, Init: guestwire.InitSystemd}}
 	g := guestConfig(spec, root, 0)
 	if len(g.Entrypoint) > 0 || g.Init != guestwire.InitAgent || g.Hold == nil {
@@ -34,9 +34,9 @@ func TestNothingRunsWhileSecretsAreMissing(t *testing.T) {
 	root := &rootnode.Root{Run: rootnode.RunConfig{Entrypoint: []string{"postgres"}, Init: guestwire.InitSystemd, Health: &rootnode.Health{Kind: "cmd", Command: []string{"check"}}}}
 	for says, names := range map[string][]string{
 		"set: DB, the variables from its compose file": {"DB", run.VariablesSecret(0), run.VariablesSecret(1)},
-		"form start db": {crdt.UnknownSecrets},
+		"form start db": {appspec.UnknownSecrets},
 	} {
-		g := guestConfig(&crdt.Spec{Name: "db", HeldFor: names}, root, 0)
+		g := guestConfig(&appspec.Spec{Name: "db", HeldFor: names}, root, 0)
 		if len(g.Entrypoint) > 0 || g.Health != nil || g.Init != guestwire.InitAgent || g.Hold == nil || g.Hold.Code != codes.Held || !strings.Contains(g.Hold.Reason, says) {
 			t.Errorf("held for %v: the guest gets %+v with the hold %+v; want no program, and %q", names, g, g.Hold, says)
 		} else if got := codes.FromText(g.Hold.Reason).Code; got != codes.Held {
@@ -48,7 +48,7 @@ func TestNothingRunsWhileSecretsAreMissing(t *testing.T) {
 // Every setting of a pack reaches the guest. A new field must be passed on, or be listed here with
 // a reason.
 func TestPackArrivesInTheGuest(t *testing.T) {
-	spec := &crdt.Spec{ID: "id", Name: "shop", SSHKeys: []string{"ssh-ed25519 OWNER"}}
+	spec := &appspec.Spec{ID: "id", Name: "shop", SSHKeys: []string{"ssh-ed25519 OWNER"}}
 	convert := func(c rootnode.RunConfig) guestwire.Config {
 		return guestConfig(spec, &rootnode.Root{Name: "web", Run: c}, 1)
 	}
@@ -111,17 +111,17 @@ func TestPackArrivesInTheGuest(t *testing.T) {
 
 func TestGuestGuardsDataOnlyIfItsReleaseCanBeUndone(t *testing.T) {
 	for name, c := range map[string]struct {
-		change func(*crdt.Spec)
+		change func(*appspec.Spec)
 		guards bool
 	}{
-		"with a fallback":         {func(*crdt.Spec) {}, true},
-		"without one":             {func(s *crdt.Spec) { s.Fallback = crdt.Fallback{} }, false},
-		"the data may win":        {func(s *crdt.Spec) { s.Fallback.AllowsConflicts = true }, false},
-		"the slot is restored":    {func(s *crdt.Spec) { s.Restores = map[int]crdt.Restore{0: {ID: "r"}} }, false},
-		"another one is restored": {func(s *crdt.Spec) { s.Restores = map[int]crdt.Restore{1: {ID: "r"}} }, true},
+		"with a fallback":         {func(*appspec.Spec) {}, true},
+		"without one":             {func(s *appspec.Spec) { s.Fallback = appspec.Fallback{} }, false},
+		"the data may win":        {func(s *appspec.Spec) { s.Fallback.AllowsConflicts = true }, false},
+		"the slot is restored":    {func(s *appspec.Spec) { s.Restores = map[int]appspec.Restore{0: {ID: "r"}} }, false},
+		"another one is restored": {func(s *appspec.Spec) { s.Restores = map[int]appspec.Restore{1: {ID: "r"}} }, true},
 	} {
-		spec := &crdt.Spec{Generation: 2}
-		spec.Fallback = crdt.Fallback{From: 2, For: spec.ReleaseID()}
+		spec := &appspec.Spec{Generation: 2}
+		spec.Fallback = appspec.Fallback{From: 2, For: spec.ReleaseID()}
 		c.change(spec)
 		if got := Of(spec, &rootnode.Root{}, 0).GuardsData; got != c.guards {
 			t.Errorf("%s: GuardsData is %v", name, got)
@@ -131,7 +131,7 @@ func TestGuestGuardsDataOnlyIfItsReleaseCanBeUndone(t *testing.T) {
 
 func TestLongRestoreCommandLeavesTheReasonWhole(t *testing.T) {
 	for command, shown := range map[string]bool{"form restore f": true, "form restore " + strings.Repeat("folder/", 30): false} {
-		spec := &crdt.Spec{Env: map[string]string{guestwire.VolumesVariable: guestwire.VolumesAwaited, guestwire.VolumesCommand: command}}
+		spec := &appspec.Spec{Env: map[string]string{guestwire.VolumesVariable: guestwire.VolumesAwaited, guestwire.VolumesCommand: command}}
 		if reason := guestConfig(spec, &rootnode.Root{}, 0).Hold.Reason; len(reason) > guestwire.MaxReason/2 || strings.HasSuffix(reason, command) != shown {
 			t.Errorf("the reason is too long, or wrongly shows or omits the command: %q", reason)
 		}

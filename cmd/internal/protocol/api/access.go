@@ -12,6 +12,7 @@ import (
 	"slices"
 
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/internal/codes"
 )
 
@@ -69,7 +70,7 @@ var streamRules = map[string]access{
 
 // CheckStream returns a Problem unless c may use a libp2p protocol. spec is the instance that the
 // stream names, or nil. A protocol without a rule is refused.
-func CheckStream(proto string, c Caller, v *crdt.View, spec *crdt.Spec) error {
+func CheckStream(proto string, c Caller, v *crdt.View, spec *appspec.Spec) error {
 	return streamRules[proto].check(c, v, spec)
 }
 
@@ -95,7 +96,7 @@ func (a access) whileAllowed(ctx context.Context, c Caller, state State, instanc
 
 // check returns a Problem unless the rule admits c. spec is the instance that the request names, or
 // nil.
-func (a access) check(c Caller, v *crdt.View, spec *crdt.Spec) error {
+func (a access) check(c Caller, v *crdt.View, spec *appspec.Spec) error {
 	if a == watcher && c.Local {
 		return nil
 	} else if a == watcher {
@@ -150,12 +151,12 @@ func (a access) checkCaller(c Caller) error {
 }
 
 // checkLimitedKey is the one place that decides what a limited key may do for its owner.
-func (a access) checkLimitedKey(c Caller, v *crdt.View, spec *crdt.Spec) error {
+func (a access) checkLimitedKey(c Caller, v *crdt.View, spec *appspec.Spec) error {
 	d, listed := v.Device(c.Owner, c.Device)
 	if !listed {
 		return Problemf(ExitNotAllowed, "%s is no longer a key of its owner", c.Device).WithCode(codes.NotDevice)
 	}
-	isDelegate := func(s crdt.Spec) bool { return slices.Contains(s.Delegates, c.Device) }
+	isDelegate := func(s appspec.Spec) bool { return slices.Contains(s.Delegates, c.Device) }
 	switch {
 	case a == keyGiver:
 		return Problemf(ExitNotAllowed, "the limited key %s cannot give a confidential instance its key", c.Device).WithHint(useOwnerKey)
@@ -201,7 +202,7 @@ func scopeProblem(d crdt.Device, action, scope string) error {
 // its events. A route that answers about several instances omits the others.
 func (c Caller) MayRead(v *crdt.View, name string) bool {
 	d, listed := v.Device(c.Owner, c.Device)
-	return c.Device.IsZero() || listed && (d.MayRead(name) || slices.ContainsFunc(v.InstancesOf(c.Owner), func(s crdt.Spec) bool {
+	return c.Device.IsZero() || listed && (d.MayRead(name) || slices.ContainsFunc(v.InstancesOf(c.Owner), func(s appspec.Spec) bool {
 		return s.Name == name && slices.Contains(s.Delegates, c.Device)
 	}))
 }
@@ -232,7 +233,7 @@ const (
 // Use is an attempt to get inside a replica or at its data. The node records it for the owner.
 type Use struct {
 	Caller   Caller
-	Instance crdt.Spec
+	Instance appspec.Spec
 	Slot     int
 	Kind     string
 	Action   string // such as "run psql in"; the replica's name follows

@@ -7,6 +7,7 @@ import (
 	"testing"
 
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/stmt"
 )
 
@@ -81,7 +82,7 @@ func (f *fake) createWithDevices() string {
 	for _, d := range []crdt.Device{{Key: limitedKey}, {Key: delegateKey}, {Key: laptopKey, MeshKey: stmt.Key{1}}} {
 		submit(a.SetDevice(d))
 	}
-	submit(a.Set(id, func(s *crdt.Spec) { s.Name, s.Delegates = "hello", []stmt.Key{delegateKey} }))
+	submit(a.Set(id, func(s *appspec.Spec) { s.Name, s.Delegates = "hello", []stmt.Key{delegateKey} }))
 	for may, k := range scopedKeys {
 		submit(a.SetDevice(crdt.Device{Key: k, May: crdt.Scopes(may), MeshKey: k}))
 	}

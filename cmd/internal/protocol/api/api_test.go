@@ -24,6 +24,7 @@ import (
 
 	"github.com/formthefog/formation/cmd/internal/protocol/history"
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/authors"
 	"github.com/formthefog/formation/crdt/statesync"
 	"github.com/formthefog/formation/crdt/stmt"
@@ -54,10 +55,10 @@ func (f *fake) Select(from uint64, match func(*history.PastEvent) bool) ([]histo
 	return f.past.Select(from, match)
 }
 
-func (f *fake) Status(*crdt.View, crdt.Spec) (string, string, codes.Code) {
+func (f *fake) Status(*crdt.View, appspec.Spec) (string, string, codes.Code) {
 	return f.word, "why", codes.Other
 }
-func (f *fake) Explain(*crdt.View, crdt.Spec) Explain {
+func (f *fake) Explain(*crdt.View, appspec.Spec) Explain {
 	return Explain{Slots: []ExplainSlot{{Slot: 0}}}
 }
 func (f *fake) Claims(v *crdt.View, id string) []crdt.Claim                           { return v.Claims(id) }
@@ -181,8 +182,8 @@ func (f *fake) create(owner ed25519.PrivateKey) (*crdt.Author, string) {
 	if err != nil {
 		f.t.Fatal(err)
 	}
-	id, raws, err := a.Create(crdt.Spec{
-		Name: "web", Pack: "bafyreigdyrzt5sfp7udm7hu76uh7y26nf3efuylqabf3oclgtqy55fbzdi", Replicas: 2, Phase: crdt.PhaseRunning,
+	id, raws, err := a.Create(appspec.Spec{
+		Name: "web", Pack: "bafyreigdyrzt5sfp7udm7hu76uh7y26nf3efuylqabf3oclgtqy55fbzdi", Replicas: 2, Phase: appspec.PhaseRunning,
 		VCPU: 1, MemoryBytes: 512 << 20, DiskBytes: 5 << 30,
 	})
 	if err != nil {

@@ -5,7 +5,7 @@ import (
 	"net/http"
 	"time"
 
-	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 )
 
 // ProtoBackups reads or deletes the caller's backups in a folder of a node (BackupFolderRequest first).
@@ -89,14 +89,14 @@ type BackupStatus struct {
 // Backups makes the scheduled backups of this node's replicas.
 type Backups interface {
 	Statuses(instance string) []BackupStatus
-	CheckPlace(ctx context.Context, spec crdt.Spec, p BackupPlace) (CheckedPlace, error)
+	CheckPlace(ctx context.Context, spec appspec.Spec, p BackupPlace) (CheckedPlace, error)
 	// Request returns at once. The replica's status is Running until the backup has ended.
 	Request(instance string, r BackupRequest) error
 }
 
 // withBackups passes the caller's instance to a handler.
-func (s *server) withBackups(handle handlerOf[crdt.Spec]) handler {
-	return s.withOwnInstance(func(r *http.Request, spec crdt.Spec) (any, error) {
+func (s *server) withBackups(handle handlerOf[appspec.Spec]) handler {
+	return s.withOwnInstance(func(r *http.Request, spec appspec.Spec) (any, error) {
 		if s.Backups == nil {
 			return nil, Problemf(ExitFailed, "this node makes no backups")
 		}
@@ -104,15 +104,15 @@ func (s *server) withBackups(handle handlerOf[crdt.Spec]) handler {
 	})
 }
 
-func (s *server) listBackupStatuses(_ *http.Request, spec crdt.Spec) (any, error) {
+func (s *server) listBackupStatuses(_ *http.Request, spec appspec.Spec) (any, error) {
 	return append([]BackupStatus{}, s.Backups.Statuses(spec.ID)...), nil
 }
 
-func (s *server) checkBackupPlace(r *http.Request, spec crdt.Spec, p BackupPlace) (any, error) {
+func (s *server) checkBackupPlace(r *http.Request, spec appspec.Spec, p BackupPlace) (any, error) {
 	return s.Backups.CheckPlace(r.Context(), spec, p)
 }
 
-func (s *server) requestBackup(r *http.Request, spec crdt.Spec, req BackupRequest) (any, error) {
+func (s *server) requestBackup(r *http.Request, spec appspec.Spec, req BackupRequest) (any, error) {
 	return req, s.Backups.Request(spec.ID, req)
 }
 

@@ -8,7 +8,7 @@ import (
 	"strings"
 	"time"
 
-	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/stmt"
 )
 
@@ -47,7 +47,7 @@ type DiskTarget struct {
 
 const maxCheckpointNote = 200 // bytes
 
-func (s *server) handleCheckpoint(r *http.Request, spec crdt.Spec, req CheckpointRequest) (any, error) {
+func (s *server) handleCheckpoint(r *http.Request, spec appspec.Spec, req CheckpointRequest) (any, error) {
 	if len(req.Why) > maxCheckpointNote {
 		return nil, Problemf(ExitUsage, "the note (why) has %d bytes; at most %d are allowed", len(req.Why), maxCheckpointNote)
 	}
@@ -131,7 +131,7 @@ func (s *server) handleEraseVolumes(r *http.Request) (any, error) {
 		if err := s.Eraser.EraseVolumes(r.Context(), caller.Owner, id); err != nil {
 			return nil, err
 		}
-		deleted := crdt.Spec{ID: id[:max(strings.LastIndexByte(id, '-'), 0)], Name: v.Name, Owner: caller.Owner}
+		deleted := appspec.Spec{ID: id[:max(strings.LastIndexByte(id, '-'), 0)], Name: v.Name, Owner: caller.Owner}
 		s.OnUse(Use{Caller: caller, Instance: deleted, Slot: v.Slot, Kind: UseErase, Action: "erase the volumes and checkpoints of the deleted"})
 		return v, nil
 	}

@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/internal/lists"
@@ -74,12 +75,12 @@ func (i Instance) ProtectionOf(slot int) (Protection, bool) {
 
 // ProtectionsOf describes the copies of an instance, by slot. now becomes the InStepAt of the copies
 // that are in step.
-func ProtectionsOf(w plan.World, spec crdt.Spec, now time.Time) (out []Protection) {
+func ProtectionsOf(w plan.World, spec appspec.Spec, now time.Time) (out []Protection) {
 	if !spec.HasCopies() && len(w.Copies[spec.ID]) == 0 {
 		return nil
 	}
 	slots := spec.Replicas
-	if spec.Partition == crdt.PartitionFence { // only one replica runs
+	if spec.Partition == appspec.PartitionFence { // only one replica runs
 		slots = min(slots, 1)
 	}
 	for slot := range slots {
@@ -101,7 +102,7 @@ func ProtectionsOf(w plan.World, spec crdt.Spec, now time.Time) (out []Protectio
 }
 
 // addCopies completes an instance with its copies and moves.
-func (s *server) addCopies(i *Instance, v *crdt.View, spec crdt.Spec, now time.Time) {
+func (s *server) addCopies(i *Instance, v *crdt.View, spec appspec.Spec, now time.Time) {
 	if s.World == nil {
 		return
 	}

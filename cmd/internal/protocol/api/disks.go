@@ -5,7 +5,7 @@ import (
 	"net/http"
 	"time"
 
-	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 )
 
 // Values of Disk.State.
@@ -48,7 +48,7 @@ type Disk struct {
 	ReplacedBy string `json:"replaced_by,omitempty"`
 }
 
-func (s *server) handleDisks(_ *http.Request, spec crdt.Spec) (any, error) {
+func (s *server) handleDisks(_ *http.Request, spec appspec.Spec) (any, error) {
 	return append([]Disk{}, s.Guests.Disks(spec.ID)...), nil
 }
 

@@ -8,12 +8,13 @@ import (
 	"time"
 
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/stmt"
 )
 
 // snapshot holds an owner's instances and claims. Events are differences between snapshots.
 type snapshot struct {
-	specs  map[string]crdt.Spec
+	specs  map[string]appspec.Spec
 	claims map[claimKey]crdt.Claim
 }
 
@@ -24,7 +25,7 @@ type claimKey struct {
 }
 
 func takeSnapshot(v *crdt.View, owner stmt.Key, only string) snapshot {
-	s := snapshot{map[string]crdt.Spec{}, map[claimKey]crdt.Claim{}}
+	s := snapshot{map[string]appspec.Spec{}, map[claimKey]crdt.Claim{}}
 	for _, spec := range v.InstancesOf(owner) {
 		if only != "" && spec.ID != only {
 			continue

@@ -9,7 +9,7 @@ import (
 	"time"
 
 	"github.com/formthefog/formation/cmd/internal/protocol/jobspec"
-	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/stmt"
 )
 
@@ -29,7 +29,7 @@ type Job struct {
 }
 
 // JobsOf returns jobs in the order of their names.
-func JobsOf(all map[string]crdt.Job) (out []Job) {
+func JobsOf(all map[string]appspec.Job) (out []Job) {
 	for _, name := range slices.Sorted(maps.Keys(all)) {
 		j := all[name]
 		job := Job{Name: name, Cron: j.Cron, Zone: j.Zone, Command: j.Command, TimeoutSeconds: j.Seconds, Service: j.Service, FromPack: j.FromPack}
@@ -88,8 +88,8 @@ type Jobs interface {
 	Output(ctx context.Context, instance, run string) (JobOutput, error)
 }
 
-func (s *server) withJobs(handle handlerOf[crdt.Spec]) handler {
-	return s.withOwnInstance(func(r *http.Request, spec crdt.Spec) (any, error) {
+func (s *server) withJobs(handle handlerOf[appspec.Spec]) handler {
+	return s.withOwnInstance(func(r *http.Request, spec appspec.Spec) (any, error) {
 		if s.Jobs == nil {
 			return nil, Problemf(ExitFailed, "this node runs no jobs")
 		}
@@ -97,11 +97,11 @@ func (s *server) withJobs(handle handlerOf[crdt.Spec]) handler {
 	})
 }
 
-func (s *server) reportJobs(r *http.Request, spec crdt.Spec) (any, error) {
+func (s *server) reportJobs(r *http.Request, spec appspec.Spec) (any, error) {
 	return s.Jobs.Report(r.Context(), spec.ID)
 }
 
-func (s *server) startJob(r *http.Request, spec crdt.Spec) (any, error) {
+func (s *server) startJob(r *http.Request, spec appspec.Spec) (any, error) {
 	run, err := s.Jobs.Start(r.Context(), spec.ID, r.PathValue("job"))
 	if err == nil {
 		s.OnUse(Use{Caller: CallerOf(r.Context()), Instance: spec, Slot: run.Slot, Kind: UseExec, Action: "run the job " + run.Job + " in"})
@@ -109,7 +109,7 @@ func (s *server) startJob(r *http.Request, spec crdt.Spec) (any, error) {
 	return run, err
 }
 
-func (s *server) readJobOutput(r *http.Request, spec crdt.Spec) (any, error) {
+func (s *server) readJobOutput(r *http.Request, spec appspec.Spec) (any, error) {
 	return s.Jobs.Output(r.Context(), spec.ID, r.PathValue("run"))
 }
 

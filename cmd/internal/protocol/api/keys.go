@@ -5,7 +5,7 @@ import (
 	"net/http"
 	"strings"
 
-	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/fogvm/confidential/custody"
 )
@@ -85,7 +85,7 @@ func maxBodyOf(path string) int {
 }
 
 // CheckPlainAccess returns a Problem if an instance is confidential, so that its node cannot reach inside it.
-func CheckPlainAccess(spec *crdt.Spec) error {
+func CheckPlainAccess(spec *appspec.Spec) error {
 	if !spec.IsConfidential() {
 		return nil
 	}
@@ -94,7 +94,7 @@ func CheckPlainAccess(spec *crdt.Spec) error {
 }
 
 // withKeys passes the confidential instance of the request's path to a handler.
-func (s *server) withKeys(handle handlerOf[crdt.Spec]) handler {
+func (s *server) withKeys(handle handlerOf[appspec.Spec]) handler {
 	return func(r *http.Request) (any, error) {
 		spec, err := s.findInstance(s.State.View(), r)
 		switch {
@@ -109,17 +109,17 @@ func (s *server) withKeys(handle handlerOf[crdt.Spec]) handler {
 	}
 }
 
-func (s *server) handleKeyRequests(r *http.Request, spec crdt.Spec) (any, error) {
+func (s *server) handleKeyRequests(r *http.Request, spec appspec.Spec) (any, error) {
 	out := s.Keys.Requests(r.Context(), spec.ID)
 	out.Requests = append([]custody.Request{}, out.Requests...)
 	out.Keepers, out.Holders = append([]stmt.Key{}, out.Keepers...), append([]stmt.Key{}, out.Holders...)
 	return out, nil
 }
 
-func (s *server) handleKeyAnswer(r *http.Request, spec crdt.Spec, answer custody.Answer) (any, error) {
+func (s *server) handleKeyAnswer(r *http.Request, spec appspec.Spec, answer custody.Answer) (any, error) {
 	return KeyAnswered{answer.GuestKey}, s.Keys.Answer(r.Context(), spec.ID, answer)
 }
 
-func (s *server) handleEvidence(r *http.Request, spec crdt.Spec) (any, error) {
+func (s *server) handleEvidence(r *http.Request, spec appspec.Spec) (any, error) {
 	return append([]custody.Request{}, s.Keys.Evidence(r.Context(), spec.ID)...), nil
 }

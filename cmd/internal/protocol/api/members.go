@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/place"
 	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/crdt/stmt"
@@ -187,7 +188,7 @@ func (s *server) listMembers(v *crdt.View) []Member {
 }
 
 // addUsage adds the replicas of an instance that nodes have claimed.
-func (q *Quota) addUsage(spec crdt.Spec, claims []crdt.Claim) {
+func (q *Quota) addUsage(spec appspec.Spec, claims []crdt.Claim) {
 	slots := map[int]bool{}
 	for _, c := range claims {
 		if c.Phase != crdt.ClaimDraining && c.Slot < spec.Replicas {
@@ -208,7 +209,7 @@ func (q *Quota) addUsage(spec crdt.Spec, claims []crdt.Claim) {
 }
 
 // countedDisk returns the size that a slot's host reports, or else the spec's.
-func countedDisk(spec crdt.Spec, claims []crdt.Claim, slot int) uint64 {
+func countedDisk(spec appspec.Spec, claims []crdt.Claim, slot int) uint64 {
 	return cmp.Or(plan.ReportedDisk(claims, slot), place.Need(spec).Disk)
 }
 

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/place"
 	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/crdt/reach"
@@ -65,7 +66,7 @@ func (s *server) handleInstances(r *http.Request) (any, error) {
 }
 
 // findInstance returns the instance whose ID is in the request's path.
-func (s *server) findInstance(v *crdt.View, r *http.Request) (crdt.Spec, error) {
+func (s *server) findInstance(v *crdt.View, r *http.Request) (appspec.Spec, error) {
 	id := r.PathValue("id")
 	spec, ok := v.Instance(id)
 	if !ok {
@@ -75,7 +76,7 @@ func (s *server) findInstance(v *crdt.View, r *http.Request) (crdt.Spec, error) 
 }
 
 // findOwnInstance is findInstance for requests that only the instance's owner may make.
-func (s *server) findOwnInstance(v *crdt.View, r *http.Request) (crdt.Spec, error) {
+func (s *server) findOwnInstance(v *crdt.View, r *http.Request) (appspec.Spec, error) {
 	spec, err := s.findInstance(v, r)
 	if err == nil && CallerOf(r.Context()).Owner != spec.Owner {
 		err = Problemf(ExitNotAllowed, "instance %s belongs to another owner", spec.ID)
@@ -118,7 +119,7 @@ func (s *server) handleExplain(r *http.Request) (any, error) {
 	return out, nil
 }
 
-func (s *server) convertInstance(v *crdt.View, spec crdt.Spec, now time.Time) Instance {
+func (s *server) convertInstance(v *crdt.View, spec appspec.Spec, now time.Time) Instance {
 	word, reason, code := s.Placement.Status(v, spec)
 	i := Instance{
 		ID: spec.ID, Name: spec.Name, Owner: spec.Owner, Pack: spec.Pack, Generation: spec.Generation,
@@ -150,7 +151,7 @@ func (s *server) convertInstance(v *crdt.View, spec crdt.Spec, now time.Time) In
 }
 
 // visibleReplicas converts plan.ShownClaims. The claim of a dead node is shown as unhealthy.
-func (s *server) visibleReplicas(v *crdt.View, spec crdt.Spec) []Replica {
+func (s *server) visibleReplicas(v *crdt.View, spec appspec.Spec) []Replica {
 	alive := map[stmt.Key]string{}
 	for _, c := range v.Claims(spec.ID) {
 		alive[c.Node] = s.Placement.Live(c.Node)
@@ -166,7 +167,7 @@ func (s *server) visibleReplicas(v *crdt.View, spec crdt.Spec) []Replica {
 			Address: nilIfEmpty(address), Address6: nilIfEmpty(address6), MeshKey: nilIfEmpty(c.MeshKey),
 			SSHHostKey: nilIfEmpty(c.SSHHostKey), Endpoint: nilIfEmpty(c.Endpoint), Accel: nilIfEmpty(c.Accel), Kernel: c.Kernel,
 			StartedAt: unixTimeOrNil(c.StartedAt), ReadyAt: unixTimeOrNil(c.ReadyAt), Live: live,
-			OnTrial: spec.IsOnTrial(&c), Undone: spec.WhyUndone(&c), CrashLoop: c.Release.CrashLoop,
+			OnTrial: c.IsOnTrial(&spec), Undone: c.WhyUndone(&spec), CrashLoop: c.Release.CrashLoop,
 			Copies: []Copy{}, Loss: plan.LossEverything, DiskBytes: c.Disk, Asleep: c.Asleep && live != "dead", WokenBy: c.WokenBy, Written: c.Written,
 		}
 		if rep.Undone != "" && c.Release.Conflict {
@@ -201,8 +202,8 @@ func unixTimeOrNil(sec int64) *time.Time {
 }
 
 // restoringSlots returns the slots with a restore that no node has finished.
-func restoringSlots(v *crdt.View, spec *crdt.Spec) []int {
+func restoringSlots(v *crdt.View, spec *appspec.Spec) []int {
 	return slices.DeleteFunc(slices.Sorted(maps.Keys(spec.Restores)), func(slot int) bool {
-		return slices.ContainsFunc(v.Claims(spec.ID), func(c crdt.Claim) bool { return c.Slot == slot && !spec.AwaitsRestore(&c) })
+		return slices.ContainsFunc(v.Claims(spec.ID), func(c crdt.Claim) bool { return c.Slot == slot && !c.AwaitsRestore(spec) })
 	})
 }

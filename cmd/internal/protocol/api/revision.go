@@ -9,11 +9,12 @@ import (
 	"net/url"
 
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/internal/wakeup"
 )
 
 // Revision changes whenever an instance's spec or one of its secrets does.
-func Revision(spec crdt.Spec, secrets []crdt.Secret) string {
+func Revision(spec appspec.Spec, secrets []crdt.Secret) string {
 	h := sha256.New()
 	for _, s := range secrets {
 		h.Write(s.Box)

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/stmt"
 )
 
@@ -23,7 +24,7 @@ func (c *Client) SecretSalts(ctx context.Context, id string) ([]SecretSalt, erro
 	return get[[]SecretSalt](ctx, c, instancePath(id)+"/secrets/salts")
 }
 
-func (s *server) handleSecretSalts(_ *http.Request, spec crdt.Spec) (any, error) {
+func (s *server) handleSecretSalts(_ *http.Request, spec appspec.Spec) (any, error) {
 	out := []SecretSalt{}
 	if s.SecretSalts != nil {
 		salts := s.SecretSalts(spec.ID)

@@ -8,6 +8,7 @@ import (
 	"testing"
 
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/seal"
 	"github.com/formthefog/formation/crdt/stmt"
 )
@@ -73,7 +74,7 @@ func TestSecretsRoute(t *testing.T) {
 	if list, err := c.Secrets(context.Background(), id); err != nil || list == nil || len(list) != 0 {
 		t.Errorf("none: %v, %v", list, err)
 	}
-	if _, err := c.Secrets(context.Background(), crdt.DocID{9}.String()); ExitCode(err) != ExitNotFound {
+	if _, err := c.Secrets(context.Background(), appspec.DocID{9}.String()); ExitCode(err) != ExitNotFound {
 		t.Errorf("Secrets of an unknown instance: %v, want not found", err)
 	}
 }

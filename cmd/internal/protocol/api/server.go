@@ -15,6 +15,7 @@ import (
 
 	"github.com/formthefog/formation/cmd/internal/protocol/accesslog"
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/internal/codes"
@@ -42,9 +43,9 @@ type StatementSource interface {
 // Placement evaluates instances. Its results depend only on the view and this node's probes.
 type Placement interface {
 	// Status returns PENDING, SUCCESS or FAILURE, the reason, and its code.
-	Status(v *crdt.View, s crdt.Spec) (word, reason string, code codes.Code)
+	Status(v *crdt.View, s appspec.Spec) (word, reason string, code codes.Code)
 	// Explain fills everything but ID, Name, Status, Reason and Code.
-	Explain(v *crdt.View, s crdt.Spec) Explain
+	Explain(v *crdt.View, s appspec.Spec) Explain
 	// Claims returns the claims on an instance, as far as they are known to be current.
 	Claims(v *crdt.View, instance string) []crdt.Claim
 	// Live returns alive, suspect, dead or unknown.
@@ -355,7 +356,7 @@ func withPathKey(handle handlerOf[stmt.Key]) handler {
 }
 
 // withOwnInstance passes the caller's instance with the {id} of the request's path to a handler.
-func (s *server) withOwnInstance(handle handlerOf[crdt.Spec]) handler {
+func (s *server) withOwnInstance(handle handlerOf[appspec.Spec]) handler {
 	return func(r *http.Request) (any, error) {
 		spec, err := s.findOwnInstance(s.State.View(), r)
 		if err != nil {

@@ -11,6 +11,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/protocol/accesslog"
 	"github.com/formthefog/formation/cmd/internal/protocol/sitecert"
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/internal/domain"
 )
@@ -81,7 +82,7 @@ func (c *Client) Sites(ctx context.Context, id string) (Sites, error) {
 	return get[Sites](ctx, c, instancePath(id)+"/sites")
 }
 
-func (s *server) handleSites(r *http.Request, spec crdt.Spec) (any, error) {
+func (s *server) handleSites(r *http.Request, spec appspec.Spec) (any, error) {
 	out := Sites{Generation: spec.Generation}
 	if s.Sites != nil {
 		out = s.Sites(r.Context(), spec.ID)
@@ -119,7 +120,7 @@ func (c *Client) AccessLog(ctx context.Context, id string, q accesslog.Query) (a
 	return get[accesslog.Page](ctx, c, instancePath(id)+"/access-log?"+values.Encode())
 }
 
-func (s *server) handleAccessLog(r *http.Request, spec crdt.Spec) (any, error) {
+func (s *server) handleAccessLog(r *http.Request, spec appspec.Spec) (any, error) {
 	var q accesslog.Query
 	var err error
 	if text := r.URL.Query().Get("tail"); text != "" {

@@ -2,6 +2,7 @@ package api
 
 import (
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/stmt"
 )
 
@@ -18,7 +19,7 @@ type Vouch struct {
 }
 
 // VouchOf converts a vouch of the state.
-func VouchOf(by stmt.Key, v crdt.Vouch) Vouch {
+func VouchOf(by stmt.Key, v appspec.Vouch) Vouch {
 	return Vouch{By: by, Node: v.Node, CPUs: v.CPUs, Memory: v.Memory, Region: v.Region, Domain: v.Domain, Withdrawn: v.Withdrawn}
 }
 
@@ -28,7 +29,7 @@ const maxShownVouches = 16
 // vouchesByNode returns the values of Node.Vouches. Those of first are never left out.
 func vouchesByNode(v *crdt.View, first stmt.Key) map[stmt.Key][]Vouch {
 	out := map[stmt.Key][]Vouch{}
-	for at, list := range append([]crdt.Vouches{v.VouchesBy(first)}, v.Vouchers()...) {
+	for at, list := range append([]appspec.Vouches{v.VouchesBy(first)}, v.Vouchers()...) {
 		for _, vouch := range list.List {
 			if !vouch.Withdrawn && (at == 0 || list.By != first) && len(out[vouch.Node]) < maxShownVouches {
 				out[vouch.Node] = append(out[vouch.Node], VouchOf(list.By, vouch))

@@ -10,6 +10,7 @@ import (
 
 	"github.com/formthefog/formation/cmd/internal/protocol/api"
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/internal/lists"
 )
@@ -82,7 +83,7 @@ func StatusText(i api.Instance) string {
 
 // CountWantedSlots returns how many replicas should run.
 func CountWantedSlots(i api.Instance) int {
-	if i.Spec.Partition == crdt.PartitionFence {
+	if i.Spec.Partition == appspec.PartitionFence {
 		return min(i.Desired.Replicas, 1) // the others are standbys
 	}
 	return i.Desired.Replicas
@@ -109,7 +110,7 @@ func HoldsSlot(r api.Replica) bool {
 }
 
 // SlotsOf lists the slots of a spec.
-func SlotsOf(s *crdt.Spec) (slots []int) {
+func SlotsOf(s *appspec.Spec) (slots []int) {
 	for slot := range s.Replicas {
 		slots = append(slots, slot)
 	}

@@ -4,7 +4,7 @@ import (
 	"slices"
 
 	"github.com/formthefog/formation/cmd/internal/protocol/api"
-	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/reach"
 )
 
@@ -12,7 +12,7 @@ import (
 const Unprotected = "UNPROTECTED: it accepts simulated processors, so its hosts can read and change it"
 
 // IsStopped reports whether the owner wants an instance stopped.
-func IsStopped(i api.Instance) bool { return i.Desired.Phase == string(crdt.PhaseStopped) }
+func IsStopped(i api.Instance) bool { return i.Desired.Phase == string(appspec.PhaseStopped) }
 
 // HasDeadHost reports whether a replica is on a node that does not answer.
 func HasDeadHost(i api.Instance) bool {
@@ -24,7 +24,7 @@ func LacksCopies(i api.Instance) bool { return HasData(i) && !i.HasCopies() }
 
 // WantsVisitors reports whether an instance has a public port or a domain.
 func WantsVisitors(i api.Instance) bool {
-	return len(i.Spec.Domains) > 0 || len(reach.PublicPorts(&crdt.Spec{Expose: i.Spec.Expose})) > 0
+	return len(i.Spec.Domains) > 0 || len(reach.PublicPorts(&appspec.Spec{Expose: i.Spec.Expose})) > 0
 }
 
 // LacksIngress reports whether an instance is ready for visitors, and has no URL.

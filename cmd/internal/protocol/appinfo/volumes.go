@@ -5,18 +5,19 @@ import (
 
 	"github.com/formthefog/formation/cmd/internal/protocol/api"
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/fogvm/guestwire"
 )
 
 // SpecHasVolumes reports whether a spec asks its hosts to keep volumes.
-func SpecHasVolumes(s crdt.Spec) bool { return s.Labels[plan.VolumesLabel] == plan.VolumesKept }
+func SpecHasVolumes(s appspec.Spec) bool { return s.Labels[plan.VolumesLabel] == plan.VolumesKept }
 
 // VolumesVariables make a guest on an older node wait for restored volumes.
 var VolumesVariables = []string{guestwire.VolumesVariable, guestwire.VolumesCommand, guestwire.VolumesSource}
 
 // WaitsByVariables reports whether VolumesVariables keep an instance waiting for its data.
-func WaitsByVariables(s crdt.Spec) bool {
+func WaitsByVariables(s appspec.Spec) bool {
 	return s.Env[guestwire.VolumesVariable] == guestwire.VolumesAwaited && s.Env[guestwire.VolumesCommand] != ""
 }
 
@@ -27,14 +28,14 @@ func HasVolumes(i api.Instance) bool {
 }
 
 // AwaitsData reports whether a replica belongs to an unfinished restore, and has never run its app.
-func AwaitsData(s crdt.Spec, i api.Instance, slot int) bool {
+func AwaitsData(s appspec.Spec, i api.Instance, slot int) bool {
 	return WaitsByVariables(s) || s.Restores[slot].ID != "" && !s.Restores[slot].Required && !slices.ContainsFunc(i.Replicas, func(r api.Replica) bool {
 		return r.Slot == slot && (r.Ready || r.StartedAt != nil || r.Phase == string(crdt.ClaimStopped))
 	})
 }
 
 // NotBegun is the restore of a replica that waits for a backup of its own.
-var NotBegun = crdt.Restore{ID: "not-begun"}
+var NotBegun = appspec.Restore{ID: "not-begun"}
 
 // HasHolder reports whether any replica holds a slot; see [HoldsSlot].
 func HasHolder(i api.Instance, slot int) bool {

@@ -11,6 +11,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/protocol/api"
 	"github.com/formthefog/formation/cmd/internal/protocol/appinfo"
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/crdt/reach"
 	"github.com/formthefog/formation/internal/codes"
@@ -87,7 +88,7 @@ func ofStatus(i api.Instance, queue takeoverQueue, names crdt.NodeNames) []Findi
 
 // ofCopies reports data that is protected less than it should be. A replica without a holder has a status for that.
 func ofCopies(i api.Instance, nodes int, names crdt.NodeNames) (found []Finding) {
-	if appinfo.LacksCopies(i) && i.Spec.Replicate != crdt.ReplicateOff {
+	if appinfo.LacksCopies(i) && i.Spec.Replicate != appspec.ReplicateOff {
 		found = append(found, OfApp(Notice, NoCopies, i, "the data of "+i.Name+" exists on one node only"))
 	}
 	ready, _ := appinfo.Readiness(i)

@@ -9,6 +9,7 @@ import (
 
 	"github.com/formthefog/formation/cmd/internal/protocol/text/phrase"
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/names"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/store"
@@ -110,7 +111,7 @@ func (k *checker) checkStatements(c *Chain) (*crdt.View, bool) {
 }
 
 // checkSite refuses only a name with an owner in it. A proxy of the owner may serve any other name.
-func (k *checker) checkSite(spec *crdt.Spec) {
+func (k *checker) checkSite(spec *appspec.Spec) {
 	site := k.want.Site
 	if site == "" {
 		return
@@ -133,7 +134,7 @@ func (k *checker) checkOwner(relation string, is stmt.Key) {
 	}
 }
 
-func (k *checker) checkOrder(spec *crdt.Spec) {
+func (k *checker) checkOrder(spec *appspec.Spec) {
 	by := "the owner"
 	if spec.ChangedBy != spec.Owner {
 		by = "the owner's delegate " + spec.ChangedBy.String()
@@ -141,7 +142,7 @@ func (k *checker) checkOrder(spec *crdt.Spec) {
 	switch {
 	case k.fails("frozen", spec.Frozen, KindOrder, "two different statements were signed for one change of %s", spec.Name):
 	case k.fails("critical", len(spec.Critical) > 0, KindOrder, "%s has settings that this version cannot check: %q", spec.Name, spec.Critical):
-	case k.fails("stopped", spec.Phase == crdt.PhaseStopped || spec.Replicas == 0, KindOrder, "%s has stopped %s", by, spec.Name):
+	case k.fails("stopped", spec.Phase == appspec.PhaseStopped || spec.Replicas == 0, KindOrder, "%s has stopped %s", by, spec.Name):
 	default:
 		// Variables can change what a program does, and a rebuild does not see them.
 		variables := ""
@@ -187,7 +188,7 @@ func (k *checker) checkRoots(roots []store.SignedRoot) {
 }
 
 // checkClaims judges every claim, not only the one that wins its slot: in a partition, both serve.
-func (k *checker) checkClaims(spec *crdt.Spec, claims []crdt.Claim) {
+func (k *checker) checkClaims(spec *appspec.Spec, claims []crdt.Claim) {
 	for _, c := range claims {
 		switch {
 		case !IsRunning(c):

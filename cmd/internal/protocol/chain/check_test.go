@@ -15,6 +15,7 @@ import (
 	"github.com/fxamacker/cbor/v2"
 
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/authors"
 	"github.com/formthefog/formation/crdt/names"
 	"github.com/formthefog/formation/crdt/stmt"
@@ -97,12 +98,12 @@ func newWorld(t testing.TB) *world {
 	w.author, err = authors.New(ownerKey, network, nil)
 	w.must(err)
 	var raws [][]byte
-	w.id, raws, err = w.author.Create(crdt.Spec{Name: "web", Pack: w.pack, Replicas: 1, Env: map[string]string{"MODE": "shown only in the file"}})
+	w.id, raws, err = w.author.Create(appspec.Spec{Name: "web", Pack: w.pack, Replicas: 1, Env: map[string]string{"MODE": "shown only in the file"}})
 	w.apply(raws, err)
 	return w
 }
 
-func (w *world) set(change func(*crdt.Spec)) { w.apply(w.author.Set(w.id, change)) }
+func (w *world) set(change func(*appspec.Spec)) { w.apply(w.author.Set(w.id, change)) }
 
 // claim returns the statement with which a node says that it runs the pack, after change.
 func (w *world) claim(node ed25519.PrivateKey, change func(*crdt.Claim)) []byte {
@@ -120,7 +121,7 @@ func (w *world) run(node ed25519.PrivateKey, change func(*crdt.Claim)) {
 }
 
 func (w *world) chain() *Chain {
-	id, err := crdt.ParseDocID(w.id)
+	id, err := appspec.ParseDocID(w.id)
 	w.must(err)
 	statements := w.state.ChainStatements(id, func(crdt.Claim) bool { return true })
 	return &Chain{Name: "test", Root: stmt.KeyOf(rootKey), Instance: w.id, Statements: statements, Roots: slices.Clone(w.roots)}
@@ -159,12 +160,12 @@ func TestAnHonestChainHoldsAndPromisesNoMoreThanItProves(t *testing.T) {
 
 func TestAChainNamesADelegateAndFollowsAVouch(t *testing.T) {
 	w := newWorld(t)
-	w.set(func(s *crdt.Spec) { s.Operators = []stmt.Key{owner} })
+	w.set(func(s *appspec.Spec) { s.Operators = []stmt.Key{owner} })
 	w.apply(w.author.SetDevice(crdt.Device{Key: stmt.KeyOf(jobKey), May: "deploy:web"}))
 	job, err := authors.NewDelegate(jobKey, owner, network, w.state.OwnerStatements(owner))
 	w.must(err)
-	w.apply(job.Set(w.id, func(s *crdt.Spec) { s.Replicas = 2 }))
-	vouch, err := crdt.SignVouch(ownerKey, network, crdt.Vouch{Node: stmt.KeyOf(nodeKey)})
+	w.apply(job.Set(w.id, func(s *appspec.Spec) { s.Replicas = 2 }))
+	vouch, err := crdt.SignVouch(ownerKey, network, appspec.Vouch{Node: stmt.KeyOf(nodeKey)})
 	w.apply([][]byte{vouch}, err)
 	w.run(nodeKey, nil)
 	w.run(otherNodeKey, func(c *crdt.Claim) { c.Slot = 1 })
@@ -176,7 +177,7 @@ func TestAChainNamesADelegateAndFollowsAVouch(t *testing.T) {
 
 func TestAChainHasNoOtherInstanceAndNoSecret(t *testing.T) {
 	w := newWorld(t)
-	_, raws, err := w.author.Create(crdt.Spec{Name: "payroll", Pack: w.pack, Replicas: 1})
+	_, raws, err := w.author.Create(appspec.Spec{Name: "payroll", Pack: w.pack, Replicas: 1})
 	w.apply(raws, err)
 	w.apply(w.author.SetSecret(w.id, crdt.Secret{Name: "STRIPE_KEY", Box: []byte("box"), Sum: [32]byte{1}}))
 	if data := w.encode(); bytes.Contains(data, []byte("payroll")) || bytes.Contains(data, []byte("STRIPE_KEY")) {
@@ -223,7 +224,7 @@ func tryBadOrdinaryChains(t *testing.T, needed mutants) {
 			add(c, w.member(stmt.MemberBody{Key: stmt.KeyOf(otherNodeKey), Role: stmt.RoleNode}), w.claim(otherNodeKey, change))
 		}
 	}
-	withSpec := func(change func(*crdt.Spec)) func(*world, *Chain, *Expected) {
+	withSpec := func(change func(*appspec.Spec)) func(*world, *Chain, *Expected) {
 		return func(w *world, c *Chain, _ *Expected) { w.set(change); *c = *w.chain() }
 	}
 	for name, tc := range map[string]struct {
@@ -236,8 +237,8 @@ func tryBadOrdinaryChains(t *testing.T, needed mutants) {
 		"no root key":        {func(_ *world, c *Chain, _ *Expected) { c.Root = stmt.Key{} }, KindNetwork, "statement 1 of"},
 		"a stranger's claim": {func(w *world, c *Chain, _ *Expected) { add(c, w.claim(strangerKey, nil)) }, KindNetwork, ""},
 		"a change without its root": {func(w *world, c *Chain, _ *Expected) {
-			w.set(func(s *crdt.Spec) { s.PublicChain = true })
-			raws, err := w.author.Set(w.id, func(s *crdt.Spec) { s.Replicas = 3 })
+			w.set(func(s *appspec.Spec) { s.PublicChain = true })
+			raws, err := w.author.Set(w.id, func(s *appspec.Spec) { s.Replicas = 3 })
 			w.must(err)
 			add(c, raws...)
 		}, KindNetwork, "its epoch's root"},
@@ -252,7 +253,7 @@ func tryBadOrdinaryChains(t *testing.T, needed mutants) {
 			add(c, w.member(stmt.MemberBody{Key: stmt.KeyOf(nodeKey), Revoked: true}))
 		}, KindClaim, "no node says"},
 		"two changes with one number": {func(w *world, c *Chain, _ *Expected) {
-			raws, err := w.author.Set(w.id, func(s *crdt.Spec) { s.Replicas = 3 })
+			raws, err := w.author.Set(w.id, func(s *appspec.Spec) { s.Replicas = 3 })
 			w.must(err)
 			st, err := stmt.Reread(raws[0])
 			w.must(err)
@@ -261,8 +262,8 @@ func tryBadOrdinaryChains(t *testing.T, needed mutants) {
 			w.must(err)
 			add(c, raws[0], twin)
 		}, KindOrder, "two different statements"},
-		"a stopped instance": {withSpec(func(s *crdt.Spec) { s.Phase = crdt.PhaseStopped }), KindOrder, "has stopped"},
-		"no replicas":        {withSpec(func(s *crdt.Spec) { s.Replicas = 0 }), KindOrder, "has stopped"},
+		"a stopped instance": {withSpec(func(s *appspec.Spec) { s.Phase = appspec.PhaseStopped }), KindOrder, "has stopped"},
+		"no replicas":        {withSpec(func(s *appspec.Spec) { s.Replicas = 0 }), KindOrder, "has stopped"},
 		"an unknown demand": {func(w *world, c *Chain, _ *Expected) {
 			at := len(c.Statements) - 2
 			st, err := stmt.Reread(c.Statements[at])
@@ -279,7 +280,7 @@ func tryBadOrdinaryChains(t *testing.T, needed mutants) {
 			w.must(err)
 		}, KindOrder, "cannot check"},
 		"a node that is no host": {func(w *world, c *Chain, _ *Expected) {
-			w.set(func(s *crdt.Spec) { s.Operators = []stmt.Key{stmt.KeyOf(otherNodeKey)} })
+			w.set(func(s *appspec.Spec) { s.Operators = []stmt.Key{stmt.KeyOf(otherNodeKey)} })
 			*c = *w.chain()
 			add(c, w.member(stmt.MemberBody{Key: stmt.KeyOf(nodeKey), Role: stmt.RoleNode}), w.claim(nodeKey, nil))
 		}, KindClaim, "no node says"},

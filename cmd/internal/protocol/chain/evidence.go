@@ -13,6 +13,7 @@ import (
 
 	"github.com/formthefog/formation/cmd/internal/protocol/text/phrase"
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/names"
 	"github.com/formthefog/formation/crdt/reach"
 	"github.com/formthefog/formation/crdt/stmt"
@@ -26,16 +27,16 @@ import (
 
 // Attested is a replica whose evidence is valid.
 type Attested struct {
-	Slot      int                 `json:"slot"`
-	Node      stmt.Key            `json:"node"`
-	GuestKey  stmt.Key            `json:"guest_key"`
-	Simulated bool                `json:"simulated"`
-	Family    string              `json:"family"`
-	Levels    crdt.FirmwareLevels `json:"levels"`
+	Slot      int                    `json:"slot"`
+	Node      stmt.Key               `json:"node"`
+	GuestKey  stmt.Key               `json:"guest_key"`
+	Simulated bool                   `json:"simulated"`
+	Family    string                 `json:"family"`
+	Levels    appspec.FirmwareLevels `json:"levels"`
 }
 
 // checkConfidential adds the links about a confidential instance's claims, evidence and site.
-func (k *checker) checkConfidential(c *Chain, view *crdt.View, spec *crdt.Spec) {
+func (k *checker) checkConfidential(c *Chain, view *crdt.View, spec *appspec.Spec) {
 	claims := view.Claims(spec.ID)
 	isFromGuest := c.Site != nil && len(claims) == 0
 	if !isFromGuest {
@@ -59,7 +60,7 @@ func isEvidenceOf(c crdt.Claim, e custody.Evidence) bool {
 	return IsRunning(c) && c.Node == e.Node && c.Slot == e.Launch.Slot && c.Pack == e.Launch.Root
 }
 
-func (k *checker) checkEvidence(view *crdt.View, spec *crdt.Spec, e custody.Evidence, booted custody.Roots) {
+func (k *checker) checkEvidence(view *crdt.View, spec *appspec.Spec, e custody.Evidence, booted custody.Roots) {
 	replica := fmt.Sprintf("replica %d on node %s", e.Launch.Slot, e.Node.Short())
 	if k.fails("key keeper", e.Launch.IsKeeper(), KindEvidence, "%s: this is the evidence of a key keeper, which runs no pack", replica) {
 		return
@@ -75,7 +76,7 @@ func (k *checker) checkEvidence(view *crdt.View, spec *crdt.Spec, e custody.Evid
 		return
 	}
 	k.base, k.isLocked = got.Base, got.Pack.Run.Confidential == run.ConfidentialLocked
-	k.Replicas = append(k.Replicas, Attested{e.Launch.Slot, e.Node, e.GuestKey, got.Simulated, got.Family, crdt.FirmwareLevels(got.Levels)})
+	k.Replicas = append(k.Replicas, Attested{e.Launch.Slot, e.Node, e.GuestKey, got.Simulated, got.Family, appspec.FirmwareLevels(got.Levels)})
 	if !slices.Contains(k.Nodes, e.Node) {
 		k.Nodes = append(k.Nodes, e.Node)
 	}
@@ -108,7 +109,7 @@ func (k *checker) checkByOwnPolicy(e custody.Evidence, got custody.Verified) err
 }
 
 // checkGrant matters even if all evidence is good: every guest that the grant accepts gets the key of the data.
-func (k *checker) checkGrant(g *crdt.Grant) {
+func (k *checker) checkGrant(g *appspec.Grant) {
 	var accepted, lax []string
 	for _, family := range slices.Sorted(maps.Keys(g.Firmware)) {
 		levels := attest.Levels(g.Firmware[family])
@@ -132,7 +133,7 @@ func (k *checker) checkGrant(g *crdt.Grant) {
 }
 
 // checkConnection ties the connection that has brought the chain to the evidence.
-func (k *checker) checkConnection(c *Chain, spec *crdt.Spec) {
+func (k *checker) checkConnection(c *Chain, spec *appspec.Spec) {
 	isSigned := c.Site != nil && slices.ContainsFunc(c.Evidence, func(e custody.Evidence) bool { return c.Site.IsSignedBy(e.GuestKey) })
 	site := k.want.Site
 	isItsName := names.IsSiteOf(site, spec.Name, spec.Owner) || domain.Index(domain.Rules(reach.PreviousDomains(spec)), site) >= 0

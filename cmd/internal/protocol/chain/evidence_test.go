@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/names"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/fogvm/confidential/attest"
@@ -55,8 +56,8 @@ func (w *confidentialWorld) visited(h custodytest.Host) *Chain {
 	return c
 }
 
-func (w *confidentialWorld) changeGrant(change func(*crdt.Grant)) {
-	w.Change(func(s *crdt.Spec) {
+func (w *confidentialWorld) changeGrant(change func(*appspec.Grant)) {
+	w.Change(func(s *appspec.Spec) {
 		g := *s.Grant
 		change(&g)
 		s.Grant = &g
@@ -72,10 +73,10 @@ func tryBadConfidentialChains(t *testing.T, needed mutants) {
 			return c
 		}
 	}
-	afterRelease := func(change func(world, *crdt.Spec)) func(world) *Chain {
+	afterRelease := func(change func(world, *appspec.Spec)) func(world) *Chain {
 		return func(w world) *Chain {
 			old := w.ReplicaHost("n1", 0)
-			w.Change(func(s *crdt.Spec) {
+			w.Change(func(s *appspec.Spec) {
 				before := *s
 				change(w, s)
 				w.Must(s.SetFallback(&before, nil, time.Minute))
@@ -108,8 +109,8 @@ func tryBadConfidentialChains(t *testing.T, needed mutants) {
 		}), KindEvidence, "host data"},
 		"no root nodes":                  {visitWith(func(_ world, c *Chain) { c.Booted = nil }), KindEvidence, "missing"},
 		"another vendor":                 {visitWith(func(w world, _ *Chain) { w.want.Vendor = nil }), KindEvidence, "not AMD's"},
-		"the previous pack":              {afterRelease(func(w world, s *crdt.Spec) { s.Pack = w.NewPack("second", "runtime", run.ConfidentialLocked) }), KindEvidence, "previous release"},
-		"the previous variables":         {afterRelease(func(_ world, s *crdt.Spec) { s.Env = map[string]string{"A": "b"} }), KindEvidence, "previous release"},
+		"the previous pack":              {afterRelease(func(w world, s *appspec.Spec) { s.Pack = w.NewPack("second", "runtime", run.ConfidentialLocked) }), KindEvidence, "previous release"},
+		"the previous variables":         {afterRelease(func(_ world, s *appspec.Spec) { s.Env = map[string]string{"A": "b"} }), KindEvidence, "previous release"},
 		"a site key without evidence":    {visitWith(func(_ world, c *Chain) { c.Evidence = nil }), KindSite, "has signed"},
 		"a swapped key":                  {visitWith(func(w world, c *Chain) { c.Site.Key, w.want.SiteKey = []byte("other"), []byte("other") }), KindSite, "has signed"},
 		"a replay on another connection": {visitWith(func(w world, _ *Chain) { w.want.SiteKey = []byte("other") }), KindSite, "outside the guest"},
@@ -140,13 +141,13 @@ func TestTheConclusionFollowsTheProtection(t *testing.T) {
 	if markedErr != nil || oldErr != nil || expiredErr != nil {
 		t.Fatal(markedErr, oldErr, expiredErr)
 	}
-	lowLevels := func(g *crdt.Grant) { g.Firmware = map[string]crdt.FirmwareLevels{"Genoa": {}} }
-	milan := func(g *crdt.Grant) {
-		g.Firmware = map[string]crdt.FirmwareLevels{"Genoa": g.Firmware["Genoa"], "Milan": g.Firmware["Genoa"]}
+	lowLevels := func(g *appspec.Grant) { g.Firmware = map[string]appspec.FirmwareLevels{"Genoa": {}} }
+	milan := func(g *appspec.Grant) {
+		g.Firmware = map[string]appspec.FirmwareLevels{"Genoa": g.Firmware["Genoa"], "Milan": g.Firmware["Genoa"]}
 	}
 	for name, tc := range map[string]struct {
 		mode      string
-		grant     func(*crdt.Grant)
+		grant     func(*appspec.Grant)
 		processor *simulated.Processor
 		runtime   Verdict
 		want      Protection
@@ -161,7 +162,7 @@ func TestTheConclusionFollowsTheProtection(t *testing.T) {
 		"Milan allowed":        {run.ConfidentialLocked, milan, hardware, OK, ProtectionWeak, OK, "may be broken"},
 		"old firmware allowed": {run.ConfidentialLocked, lowLevels, hardware, OK, ProtectionWeak, OK, "may be broken"},
 		"old firmware":         {run.ConfidentialLocked, lowLevels, old, OK, ProtectionWeak, Weak, "may be broken"},
-		"a backdated grant":    {run.ConfidentialLocked, func(g *crdt.Grant) { g.Time = 1_600_000_000 }, expired, OK, ProtectionWeak, Weak, "may be broken"},
+		"a backdated grant":    {run.ConfidentialLocked, func(g *appspec.Grant) { g.Time = 1_600_000_000 }, expired, OK, ProtectionWeak, Weak, "may be broken"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			w := newConfidentialWorld(t, tc.mode)
@@ -202,7 +203,7 @@ func TestTheConclusionFollowsTheProtection(t *testing.T) {
 
 func TestALockedReleaseShowsItsVariables(t *testing.T) {
 	w := newConfidentialWorld(t, run.ConfidentialLocked)
-	w.Change(func(s *crdt.Spec) { s.Env = map[string]string{"MODE": "open"} })
+	w.Change(func(s *appspec.Spec) { s.Env = map[string]string{"MODE": "open"} })
 	w.SetSecret("LD_PRELOAD", "hidden", true)
 	c := w.visited(w.ReplicaHost("n1", 0))
 	if r := Check(c, w.want); !hasLink(r, KindEvidence, OK, `["MODE=open"] and the secret variables ["LD_PRELOAD"]`) {

@@ -8,7 +8,7 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/internal/schedule"
 	"github.com/formthefog/formation/store/rootnode"
@@ -16,13 +16,13 @@ import (
 )
 
 // Convert returns a job as a spec has it.
-func Convert(j run.Job, service string) crdt.Job {
-	return crdt.Job{Cron: j.Cron, Zone: j.Zone, Command: j.Command, Seconds: uint64(j.Timeout), Service: service}
+func Convert(j run.Job, service string) appspec.Job {
+	return appspec.Job{Cron: j.Cron, Zone: j.Zone, Command: j.Command, Seconds: uint64(j.Timeout), Service: service}
 }
 
 // Replace gives a spec exactly these jobs, and the label that keeps it off older nodes. A job whose
 // schedule stays the same keeps its place in time.
-func Replace(s *crdt.Spec, jobs map[string]crdt.Job) {
+func Replace(s *appspec.Spec, jobs map[string]appspec.Job) {
 	before := s.Jobs
 	s.Jobs, s.Labels = nil, maps.Clone(s.Labels)
 	delete(s.Labels, plan.JobsLabel)
@@ -30,7 +30,7 @@ func Replace(s *crdt.Spec, jobs map[string]crdt.Job) {
 		s.JobsPaused = false
 		return
 	}
-	s.Jobs = map[string]crdt.Job{}
+	s.Jobs = map[string]appspec.Job{}
 	for name, j := range jobs {
 		j.Added = s.Generation + 1
 		if was := before[name]; was.Cron == j.Cron && was.Zone == j.Zone {
@@ -45,10 +45,10 @@ func Replace(s *crdt.Spec, jobs map[string]crdt.Job) {
 }
 
 // WithPack returns the jobs of a pack, and those of present that no pack has set.
-func WithPack(present map[string]crdt.Job, pack *rootnode.RunConfig) map[string]crdt.Job {
-	all := map[string]crdt.Job{}
+func WithPack(present map[string]appspec.Job, pack *rootnode.RunConfig) map[string]appspec.Job {
+	all := map[string]appspec.Job{}
 	maps.Copy(all, present)
-	maps.DeleteFunc(all, func(_ string, j crdt.Job) bool { return j.FromPack })
+	maps.DeleteFunc(all, func(_ string, j appspec.Job) bool { return j.FromPack })
 	add := func(jobs []run.Job, service string) {
 		for _, one := range jobs {
 			j := Convert(one, service)
@@ -81,7 +81,7 @@ func WithoutJobs(pack rootnode.RunConfig) rootnode.RunConfig {
 }
 
 // Check returns an error if no node would run all jobs of a spec.
-func Check(s *crdt.Spec) error {
+func Check(s *appspec.Spec) error {
 	switch {
 	case len(s.Jobs) > 0 && s.IsConfidential():
 		return run.ErrConfidentialJobs
@@ -97,7 +97,7 @@ func Check(s *crdt.Spec) error {
 }
 
 // Describe returns one line for each job that differs.
-func Describe(before, after map[string]crdt.Job) (lines []string) {
+func Describe(before, after map[string]appspec.Job) (lines []string) {
 	for _, name := range slices.Sorted(maps.Keys(after)) {
 		if j := after[name]; !j.Equal(before[name]) {
 			lines = append(lines, fmt.Sprintf("runs the job %s at %q in %s", name, j.Cron, cmp.Or(j.Zone, "UTC")))
@@ -113,8 +113,8 @@ func Describe(before, after map[string]crdt.Job) (lines []string) {
 
 // ForgetPause makes the schedules begin anew if a change lets the jobs run again. The due times of the
 // pause then get no run, even if no node had a replica and saw them pass.
-func ForgetPause(before, s *crdt.Spec) {
-	isPaused := func(s *crdt.Spec) bool { return s.Phase == crdt.PhaseStopped || s.Replicas == 0 || s.JobsPaused }
+func ForgetPause(before, s *appspec.Spec) {
+	isPaused := func(s *appspec.Spec) bool { return s.Phase == appspec.PhaseStopped || s.Replicas == 0 || s.JobsPaused }
 	if jobs := s.Jobs; len(jobs) > 0 && isPaused(before) && !isPaused(s) {
 		s.Jobs = nil
 		Replace(s, jobs)

@@ -5,7 +5,7 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/variable"
 )
 
@@ -23,7 +23,7 @@ func FindSealed(instance string, command []string) (variable.Sealed, bool) {
 }
 
 // ListSealed returns the boxes of jobs, in the order of their names.
-func ListSealed(instance string, jobs map[string]crdt.Job) (list []variable.Sealed) {
+func ListSealed(instance string, jobs map[string]appspec.Job) (list []variable.Sealed) {
 	for _, name := range slices.Sorted(maps.Keys(jobs)) {
 		if box, isSealed := FindSealed(instance, jobs[name].Command); isSealed {
 			list = append(list, box)

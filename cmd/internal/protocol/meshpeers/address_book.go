@@ -3,7 +3,7 @@ package meshpeers
 import (
 	"net/netip"
 
-	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/names"
 	"github.com/formthefog/formation/crdt/reach"
 	"github.com/formthefog/formation/crdt/stmt"
@@ -17,13 +17,13 @@ type Swarm interface {
 	reach.Claims
 	reach.Fleet
 	meshaddr.Members
-	Instances() []crdt.Spec
+	Instances() []appspec.Spec
 }
 
 // AddressBook lists the nodes and replicas on the mesh and their addresses. It is immutable.
 type AddressBook struct {
 	space    wg.Space
-	specs    []crdt.Spec
+	specs    []appspec.Spec
 	replicas map[string][]reach.Party // by instance
 	nodes    []reach.Party
 	owner    map[netip.Addr]string         // identity that holds each IPv4 address that a node claims
@@ -73,10 +73,10 @@ func NewAddressBook(v Swarm, space wg.Space) *AddressBook {
 }
 
 // Instances returns all instances, sorted by ID.
-func (b *AddressBook) Instances() []crdt.Spec { return b.specs }
+func (b *AddressBook) Instances() []appspec.Spec { return b.specs }
 
 // Replicas returns the replicas of an instance whose claims count.
-func (b *AddressBook) Replicas(spec *crdt.Spec) []reach.Party { return b.replicas[spec.ID] }
+func (b *AddressBook) Replicas(spec *appspec.Spec) []reach.Party { return b.replicas[spec.ID] }
 
 // Nodes returns the nodes that are on the mesh, sorted by key.
 func (b *AddressBook) Nodes() []reach.Party { return b.nodes }

@@ -12,6 +12,7 @@ import (
 	miekg "github.com/miekg/dns"
 
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/names"
 	"github.com/formthefog/formation/crdt/reach"
 	"github.com/formthefog/formation/crdt/stmt"
@@ -21,21 +22,21 @@ import (
 
 // swarm is a Swarm made by hand.
 type swarm struct {
-	specs  []crdt.Spec
+	specs  []appspec.Spec
 	claims map[string][]crdt.Claim
 	nodes  []crdt.Node
 	rank   map[stmt.Key]uint64
 }
 
-func (w *swarm) Instances() []crdt.Spec            { return w.specs }
-func (w *swarm) Claims(id string) []crdt.Claim     { return w.claims[id] }
-func (w *swarm) MayRun(*crdt.Spec, stmt.Key) bool  { return true }
-func (w *swarm) Nodes() []crdt.Node                { return w.nodes }
-func (w *swarm) Devices(stmt.Key) []crdt.Device    { return nil }
-func (w *swarm) Root() stmt.Key                    { return stmt.Key{} }
-func (w *swarm) Rank(k stmt.Key) uint64            { return w.rank[k] }
-func (w *swarm) IsMember(stmt.Key, stmt.Role) bool { return true }
-func (w *swarm) Revoked(stmt.Key) bool             { return false }
+func (w *swarm) Instances() []appspec.Spec           { return w.specs }
+func (w *swarm) Claims(id string) []crdt.Claim       { return w.claims[id] }
+func (w *swarm) MayRun(*appspec.Spec, stmt.Key) bool { return true }
+func (w *swarm) Nodes() []crdt.Node                  { return w.nodes }
+func (w *swarm) Devices(stmt.Key) []crdt.Device      { return nil }
+func (w *swarm) Root() stmt.Key                      { return stmt.Key{} }
+func (w *swarm) Rank(k stmt.Key) uint64              { return w.rank[k] }
+func (w *swarm) IsMember(stmt.Key, stmt.Role) bool   { return true }
+func (w *swarm) Revoked(stmt.Key) bool               { return false }
 func (w *swarm) claim(id string, slot int, n byte) *crdt.Claim {
 	key := stmt.Key{'g', byte(len(w.claims)), byte(slot), n}
 	w.claims[id] = append(w.claims[id], crdt.Claim{Node: node(n), Instance: id, Owner: owner, Slot: slot, Generation: uint64(n), Ready: true,
@@ -63,7 +64,7 @@ func party(c *crdt.Claim) reach.Party {
 // An IPv4 address goes to the first valid claimant. An IPv6 address follows from the identity.
 func TestAddressesInNames(t *testing.T) {
 	s := spaceOf(t)
-	w := &swarm{claims: map[string][]crdt.Claim{}, rank: map[stmt.Key]uint64{node(1): 2, node(2): 1}, specs: []crdt.Spec{{ID: "a", Name: "app", Owner: owner, Replicas: 2}}}
+	w := &swarm{claims: map[string][]crdt.Claim{}, rank: map[stmt.Key]uint64{node(1): 2, node(2): 1}, specs: []appspec.Spec{{ID: "a", Name: "app", Owner: owner, Replicas: 2}}}
 	one := w.claim("a", 0, 1)
 	one.Address, one.Address6 = s.Candidate4(party(one).Identity(), 3).String(), "fd00::bad"
 	two := w.claim("a", 1, 2)
@@ -93,7 +94,7 @@ func TestAddressesInNames(t *testing.T) {
 // A dead node's replica leaves the answers at once. Its replacement appears when it is ready.
 func TestReplicaDies(t *testing.T) {
 	s := spaceOf(t)
-	w := &swarm{claims: map[string][]crdt.Claim{}, rank: map[stmt.Key]uint64{}, specs: []crdt.Spec{{ID: "a", Name: "app", Owner: owner, Replicas: 2}}}
+	w := &swarm{claims: map[string][]crdt.Claim{}, rank: map[stmt.Key]uint64{}, specs: []appspec.Spec{{ID: "a", Name: "app", Owner: owner, Replicas: 2}}}
 	w.claim("a", 0, 1)
 	w.claim("a", 1, 2)
 	server, err := dns.New(dns.Config{Zone: names.Zone})
@@ -133,7 +134,7 @@ func BenchmarkNamesOfTenThousand(b *testing.B) {
 	w := &swarm{claims: map[string][]crdt.Claim{}, rank: map[stmt.Key]uint64{}}
 	for i := range 10_000 {
 		id := fmt.Sprintf("instance%d", i)
-		w.specs = append(w.specs, crdt.Spec{ID: id, Name: strings.ToLower(id), Owner: stmt.Key{'o', byte(i % 50)}, Replicas: 2})
+		w.specs = append(w.specs, appspec.Spec{ID: id, Name: strings.ToLower(id), Owner: stmt.Key{'o', byte(i % 50)}, Replicas: 2})
 		for slot := range 2 {
 			c := w.claim(id, slot, byte(i+slot))
 			c.Owner, c.Address = w.specs[i].Owner, s.Candidate4(party(c).Identity(), 0).String()

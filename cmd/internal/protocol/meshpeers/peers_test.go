@@ -10,6 +10,7 @@ import (
 	"pgregory.net/rapid"
 
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/reach"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/wg"
@@ -29,12 +30,12 @@ func (w *world) Devices(stmt.Key) []crdt.Device { return w.devices }
 func (w *world) Root() stmt.Key                 { return stmt.Key{9} }
 func (w *world) Rank(k stmt.Key) uint64         { return w.rank[k] }
 func (w *world) Claims(string) []crdt.Claim     { return w.claims }
-func (w *world) Instances() []crdt.Spec {
-	return []crdt.Spec{{ID: "app", Owner: stmt.Key{8}, Replicas: 64}}
+func (w *world) Instances() []appspec.Spec {
+	return []appspec.Spec{{ID: "app", Owner: stmt.Key{8}, Replicas: 64}}
 }
-func (w *world) IsMember(stmt.Key, stmt.Role) bool { return true }
-func (w *world) Revoked(stmt.Key) bool             { return false }
-func (w *world) MayRun(*crdt.Spec, stmt.Key) bool  { return true }
+func (w *world) IsMember(stmt.Key, stmt.Role) bool   { return true }
+func (w *world) Revoked(stmt.Key) bool               { return false }
+func (w *world) MayRun(*appspec.Spec, stmt.Key) bool { return true }
 
 func key(n int) stmt.Key { return stmt.Key{'n', byte(n)} }
 

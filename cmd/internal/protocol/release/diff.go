@@ -9,7 +9,7 @@ import (
 
 	"github.com/formthefog/formation/cmd/internal/protocol/jobspec"
 	"github.com/formthefog/formation/cmd/internal/protocol/text/phrase"
-	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/variable"
 )
 
@@ -87,7 +87,7 @@ func Summarize(changes []Change) string {
 }
 
 // Diff lists the differences between the releases of two specs, without their secrets.
-func Diff(from, to crdt.Spec) (changes []Change) {
+func Diff(from, to appspec.Spec) (changes []Change) {
 	a, b := describe(from), describe(to)
 	for _, kind := range []string{KindPack, KindDisk, KindSetting, KindVariable, KindJob, KindDomain} {
 		changes = append(changes, DiffValues(kind, a[kind], b[kind])...)
@@ -120,7 +120,7 @@ func DiffValues(kind string, from, to map[string]string) (changes []Change) {
 }
 
 // describe returns the values of a spec's release as text, by kind and name.
-func describe(s crdt.Spec) map[string]map[string]string {
+func describe(s appspec.Spec) map[string]map[string]string {
 	settings := map[string]string{
 		"CPUs": strconv.Itoa(s.VCPU), "memory": phrase.Memory(s.MemoryBytes, s.BorrowedMemory()), "storage": phrase.Bytes(s.DiskBytes),
 		"ports": strings.Join(s.Expose, ", "), "partition": s.Partition, "GPU": s.GPU,
@@ -143,7 +143,7 @@ func describe(s crdt.Spec) map[string]map[string]string {
 }
 
 // Variables returns the variables that tell a spec's release from others.
-func Variables(s crdt.Spec) map[string]string {
+func Variables(s appspec.Spec) map[string]string {
 	vars := copyEntries(nil, s.Env, Release, partOfVariable)
 	delete(vars, KeepDiskVariable)
 	return vars
@@ -151,6 +151,6 @@ func Variables(s crdt.Spec) map[string]string {
 
 // RunsSame reports whether two specs give their guests the same files, disk and variables. Commands may remove a
 // file's job or domain, or enlarge a disk, without a release.
-func RunsSame(a, b crdt.Spec) bool {
+func RunsSame(a, b appspec.Spec) bool {
 	return a.Pack == b.Pack && DiskOf(a) == DiskOf(b) && maps.Equal(Variables(a), Variables(b))
 }

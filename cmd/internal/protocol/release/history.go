@@ -6,6 +6,7 @@ import (
 	"strings"
 
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/reach"
 	"github.com/formthefog/formation/crdt/stmt"
 )
@@ -15,7 +16,7 @@ type History []crdt.Record
 
 // ReadHistory orders an instance's stored records. If an older form or a merge has left a release without a record,
 // it adds one without a Signer; replaced are the changes of secrets that this release is known to have made.
-func ReadHistory(records []crdt.Record, now crdt.Spec, replaced []crdt.SecretChange) (h History) {
+func ReadHistory(records []crdt.Record, now appspec.Spec, replaced []crdt.SecretChange) (h History) {
 	isMerged := false // the last records were signed at once, so none of them has served alone
 	for _, r := range records {
 		isAdopted := func(o crdt.Record) bool { return o.Signer == now.Owner && o.Author == r.Author && o.Time.Equal(r.Time) }
@@ -42,7 +43,7 @@ func ReadHistory(records []crdt.Record, now crdt.Spec, replaced []crdt.SecretCha
 
 // isPlausible keeps a delegate from using up the numbers, or from recording what is yet to come. Each of its releases
 // raises the generation.
-func isPlausible(r crdt.Record, before History, now crdt.Spec) bool {
+func isPlausible(r crdt.Record, before History, now appspec.Spec) bool {
 	return r.Spec.Generation <= now.Generation && uint64(r.Number) <= uint64(before.Latest().Number)+now.Generation
 }
 
@@ -65,7 +66,7 @@ func (h History) With(r crdt.Record) History {
 func (h History) HasFailed(at int) bool { return at+1 < len(h) && h[at+1].AfterFailure }
 
 // FindLast returns the index of the last release that runs the same as a spec and has not failed, or -1.
-func (h History) FindLast(s crdt.Spec) int {
+func (h History) FindLast(s appspec.Spec) int {
 	at := len(h) - 1
 	for at >= 0 && (h.HasFailed(at) || !RunsSame(h[at].Spec, s)) {
 		at--
@@ -94,7 +95,7 @@ func (h History) DropFailures(next crdt.Record, before, after []crdt.Secret) crd
 }
 
 // OwnersSpecAt returns the spec of the last release up to an index that the owner has made, or else now.
-func (h History) OwnersSpecAt(at int, now crdt.Spec) crdt.Spec {
+func (h History) OwnersSpecAt(at int, now appspec.Spec) appspec.Spec {
 	for _, r := range slices.Backward(h[:at+1]) {
 		if r.Author == now.Owner || r.Author.IsZero() { // the owner has made the latter from a spec
 			return r.Spec

@@ -5,6 +5,7 @@ import (
 	"time"
 
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/crdt/stmt"
 )
@@ -63,7 +64,7 @@ func AwaitedPacks(v *crdt.View, node stmt.Key, hasRoom bool) (packs []string) {
 	return packs
 }
 
-func hasHostWithPack(v *crdt.View, s *crdt.Spec) bool {
+func hasHostWithPack(v *crdt.View, s *appspec.Spec) bool {
 	return slices.ContainsFunc(v.Claims(s.ID), func(c crdt.Claim) bool {
 		host, _ := v.Node(c.Node)
 		return slices.Contains(host.Holds, s.Pack)

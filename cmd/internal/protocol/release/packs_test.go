@@ -6,6 +6,7 @@ import (
 	"testing"
 
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/authors"
 	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/crdt/statesync"
@@ -43,7 +44,7 @@ func TestANodeKeepsThePackOfAnInstanceUntilAHostHasIt(t *testing.T) {
 			defer func() { must(node.Close()) }()
 			author, err := authors.New(key, network, nil)
 			must(err)
-			id, raws, err := author.Create(crdt.Spec{Name: "web", Pack: pack})
+			id, raws, err := author.Create(appspec.Spec{Name: "web", Pack: pack})
 			must(err)
 			_, err = node.Submit(t.Context(), raws...)
 			must(err)

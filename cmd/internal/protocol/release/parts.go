@@ -11,7 +11,7 @@ import (
 
 	"github.com/formthefog/formation/cmd/internal/protocol/jobspec"
 	"github.com/formthefog/formation/cmd/internal/protocol/sitepass"
-	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/place"
 	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/fogvm/guestwire"
@@ -63,7 +63,7 @@ func partOfLabel(name, _ string) Part {
 	return Policy
 }
 
-func partOfJob(_ string, j crdt.Job) Part {
+func partOfJob(_ string, j appspec.Job) Part {
 	if j.FromPack {
 		return Release
 	}
@@ -79,7 +79,7 @@ func partOfDomain(r domain.Rule) Part {
 
 // PartOfSecret returns Policy for a site's password and the schedule of backups, and Release for the app's secrets.
 func PartOfSecret(name string) Part {
-	if name == sitepass.SecretName || name == crdt.BackupsSecret {
+	if name == sitepass.SecretName || name == appspec.BackupsSecret {
 		return Policy
 	}
 	return Release
@@ -87,7 +87,7 @@ func PartOfSecret(name string) Part {
 
 // Copy replaces one part of dst by that of src. If a job or a domain of src has the name of one in another part of
 // dst, that of dst stays. The two specs may share slices afterwards.
-func Copy(dst *crdt.Spec, src crdt.Spec, part Part) {
+func Copy(dst *appspec.Spec, src appspec.Spec, part Part) {
 	disk := dst.Disk
 	for _, name := range fields[part] {
 		reflect.ValueOf(dst).Elem().FieldByName(name).Set(reflect.ValueOf(src).FieldByName(name))
@@ -123,9 +123,9 @@ func copyEntries[V any](dst, src map[string]V, part Part, partOf func(string, V)
 }
 
 // Domains returns the rules of a spec that belong to a part.
-func Domains(s crdt.Spec, part Part) []domain.Rule {
+func Domains(s appspec.Spec, part Part) []domain.Rule {
 	return slices.DeleteFunc(domain.Rules(s.Domains), func(r domain.Rule) bool { return partOfDomain(r) != part })
 }
 
 // DiskOf returns the name of the disk that a spec's replicas use.
-func DiskOf(s crdt.Spec) string { return plan.Incarnation(&s, s.Pack) }
+func DiskOf(s appspec.Spec) string { return plan.Incarnation(&s, s.Pack) }

@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/authors"
 	"github.com/formthefog/formation/crdt/statesync"
 	"github.com/formthefog/formation/crdt/stmt"
@@ -19,7 +20,7 @@ import (
 
 func TestEveryFieldOfASpecHasOnePart(t *testing.T) {
 	left := slices.Concat(slices.Collect(maps.Values(fields))...)
-	for f := range reflect.TypeFor[crdt.Spec]().Fields() {
+	for f := range reflect.TypeFor[appspec.Spec]().Fields() {
 		if at := slices.Index(left, f.Name); at >= 0 {
 			left = slices.Delete(left, at, at+1)
 		} else {
@@ -32,12 +33,12 @@ func TestEveryFieldOfASpecHasOnePart(t *testing.T) {
 }
 
 func TestCopyOfAReleaseKeepsPolicyAndOrders(t *testing.T) {
-	spec := func(release, rest string) crdt.Spec {
-		return crdt.Spec{
+	spec := func(release, rest string) appspec.Spec {
+		return appspec.Spec{
 			Pack: release, Disk: release + ".0", Region: rest, HeldFor: []string{rest},
 			Env:     map[string]string{release: "1", "FORM_STOPPED": rest},
 			Labels:  map[string]string{"formd.volumes": release, "formd.passwords": rest, "formd.jobs": "run"},
-			Jobs:    map[string]crdt.Job{"of-" + release: {FromPack: true}, rest: {}},
+			Jobs:    map[string]appspec.Job{"of-" + release: {FromPack: true}, rest: {}},
 			Domains: []string{rest + ".added.test", release + ".test file"},
 		}
 	}
@@ -49,7 +50,7 @@ func TestCopyOfAReleaseKeepsPolicyAndOrders(t *testing.T) {
 }
 
 func TestADiffLeavesTheCommandsOfJobsAlone(t *testing.T) {
-	s := crdt.Spec{Jobs: map[string]crdt.Job{"cron": {FromPack: true, Command: []string{"php cron.php"}}}}
+	s := appspec.Spec{Jobs: map[string]appspec.Job{"cron": {FromPack: true, Command: []string{"php cron.php"}}}}
 	if changes := Diff(s, s); len(changes) > 0 || s.Jobs["cron"].Command[0] != "php cron.php" {
 		t.Errorf("got the changes %v, and the job %q", changes, s.Jobs["cron"].Command)
 	}
@@ -93,11 +94,11 @@ func TestSecretsGoBackUnlessTheOwnerHasRotatedThem(t *testing.T) {
 func TestHistoryHasRisingNumbersAndEndsWithTheSpec(t *testing.T) {
 	owner, ci := stmt.Key{1}, stmt.Key{2}
 	record := func(signer stmt.Key, number int, pack string) crdt.Record {
-		return crdt.Record{Signer: signer, Author: signer, Number: number, Verb: "ship", Spec: crdt.Spec{Pack: pack}}
+		return crdt.Record{Signer: signer, Author: signer, Number: number, Verb: "ship", Spec: appspec.Spec{Pack: pack}}
 	}
 	records := []crdt.Record{record(owner, 1, "a"), record(owner, 2, "b"), record(ci, 2, "at-once"), record(ci, 1<<30, "forged")}
 	got := ""
-	h := ReadHistory(records, crdt.Spec{Owner: owner, Generation: 4, Pack: "merged"}, nil)
+	h := ReadHistory(records, appspec.Spec{Owner: owner, Generation: 4, Pack: "merged"}, nil)
 	if at := h.FindPrevious(nil); at != 0 {
 		t.Errorf("a rollback leads to index %d, and not before the releases that have merged", at)
 	}
@@ -110,7 +111,7 @@ func TestHistoryHasRisingNumbersAndEndsWithTheSpec(t *testing.T) {
 }
 
 func TestAReleaseWithTwoRecordsCountsOnceInEitherOrder(t *testing.T) {
-	spec := crdt.Spec{Pack: "a"}
+	spec := appspec.Spec{Pack: "a"}
 	shipped, standIn := crdt.Record{Number: 1, Verb: "ship", Spec: spec}, crdt.Record{Number: 1, Spec: spec}
 	for _, records := range [][]crdt.Record{{shipped, standIn}, {standIn, shipped}} {
 		if h := ReadHistory(records, spec, nil); len(h) != 1 || h[0].Verb != "ship" {
@@ -144,14 +145,14 @@ func TestNodesKeepEarlierPacksAndThoseOfRecentDeletions(t *testing.T) {
 	}
 	au, err := authors.New(key, network, nil)
 	must(err)
-	id, raws, err := au.Create(crdt.Spec{Name: "web", Pack: second})
+	id, raws, err := au.Create(appspec.Spec{Name: "web", Pack: second})
 	submit(raws, err)
-	submit(au.SignRecord(crdt.Record{Number: 1, Spec: crdt.Spec{ID: id, Pack: first}}))
+	submit(au.SignRecord(crdt.Record{Number: 1, Spec: appspec.Spec{ID: id, Pack: first}}))
 	expect(now)
 	must(node.SetNode(t.Context(), crdt.Node{Holds: []string{second}}))
 	expect(now, first)
 	submit(au.Delete(id))
-	submit(au.SignRecord(crdt.Record{Number: 1, Time: now, Spec: crdt.Spec{ID: id, Pack: second}, Deleted: true}))
+	submit(au.SignRecord(crdt.Record{Number: 1, Time: now, Spec: appspec.Spec{ID: id, Pack: second}, Deleted: true}))
 	expect(now, second)
 	expect(now.Add(deletedPackLife))
 }

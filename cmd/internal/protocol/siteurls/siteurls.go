@@ -17,6 +17,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/protocol/api"
 	"github.com/formthefog/formation/cmd/internal/protocol/nodelabel"
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/names"
 	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/crdt/reach"
@@ -98,7 +99,7 @@ const maxURLs = 64
 // node. A site's URL uses the name that contains its owner. Names and ports that several instances
 // compete for are omitted, because each ingress decides which instance gets them.
 func ofView(s *crdt.View, zone string) map[string][]api.PublicURL {
-	return OfSpecs(func() []crdt.Spec {
+	return OfSpecs(func() []appspec.Spec {
 		specs := slices.Clone(s.Instances())
 		for i := range specs {
 			specs[i].Domains = reach.ServedDomains(s, specs[i])
@@ -108,7 +109,7 @@ func ofView(s *crdt.View, zone string) map[string][]api.PublicURL {
 }
 
 // OfSpecs is ofView for specs that need not be signed yet. It calls instances only if there is an ingress.
-func OfSpecs(instances func() []crdt.Spec, nodes []crdt.Node, zone string) map[string][]api.PublicURL {
+func OfSpecs(instances func() []appspec.Spec, nodes []crdt.Node, zone string) map[string][]api.PublicURL {
 	var fronts []ingressRecord
 	for i := range nodes {
 		if f, ok := parseIngressRecord(&nodes[i]); ok {
@@ -158,7 +159,7 @@ type ownedName struct {
 	name  string
 }
 
-func countDemand(specs []crdt.Spec) demand {
+func countDemand(specs []appspec.Spec) demand {
 	w := demand{map[ownedName]int{}, map[reach.Port]int{}, map[string]stmt.Key{}}
 	for i := range specs {
 		for _, r := range domain.Rules(specs[i].Domains) {
@@ -178,7 +179,7 @@ func countDemand(specs []crdt.Spec) demand {
 
 // uncontestedRoutes reports whether the instance has a site whose name no other instance asks for,
 // and returns the ports that no other instance asks for.
-func (w demand) uncontestedRoutes(spec *crdt.Spec) (site bool, ports []reach.Port) {
+func (w demand) uncontestedRoutes(spec *appspec.Spec) (site bool, ports []reach.Port) {
 	_, site = reach.SitePort(spec)
 	site = site && spec.Name != "" && w.names[ownedName{spec.Owner, spec.Name}] == 1
 	for _, p := range reach.RawPorts(spec) {
@@ -196,7 +197,7 @@ func (f *ingressRecord) addTo(u *api.PublicURL) {
 	}
 }
 
-func (f *ingressRecord) instanceURLs(spec *crdt.Spec, site bool, ports []reach.Port, zone string) (out []string) {
+func (f *ingressRecord) instanceURLs(spec *appspec.Spec, site bool, ports []reach.Port, zone string) (out []string) {
 	name := spec.Name + "." + names.Label(spec.Owner) + "." + cmp.Or(f.domain, zone)
 	switch {
 	case !site, spec.IsConfidential() && f.https == 0:
@@ -218,7 +219,7 @@ func (f *ingressRecord) instanceURLs(spec *crdt.Spec, site bool, ports []reach.P
 }
 
 // domainURLs returns the URLs of the own domains that lead to the app, and that no other owner claims.
-func (f *ingressRecord) domainURLs(spec *crdt.Spec, wanted demand) (out []string) {
+func (f *ingressRecord) domainURLs(spec *appspec.Spec, wanted demand) (out []string) {
 	for _, r := range domain.Rules(spec.Domains) {
 		switch {
 		case r.IsWildcard() || reach.DomainPort(spec, r) == 0 || wanted.hosts[r.Host] != spec.Owner:

@@ -10,6 +10,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/protocol/config"
 	"github.com/formthefog/formation/cmd/internal/protocol/nodelabel"
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/names"
 	"github.com/formthefog/formation/crdt/stmt"
 )
@@ -111,12 +112,12 @@ func TestPublicIsBounded(t *testing.T) {
 	}
 }
 
-type world struct{ specs []crdt.Spec }
+type world struct{ specs []appspec.Spec }
 
-func (w *world) instances() []crdt.Spec { return w.specs }
+func (w *world) instances() []appspec.Spec { return w.specs }
 
 func (w *world) add(id, name string, owner int, expose string) {
-	w.specs = append(w.specs, crdt.Spec{ID: id, Name: name, Owner: key('o', owner), Expose: strings.Split(expose, ", ")})
+	w.specs = append(w.specs, appspec.Spec{ID: id, Name: name, Owner: key('o', owner), Expose: strings.Split(expose, ", ")})
 }
 
 func key(kind byte, n int) stmt.Key { return stmt.Key{kind, byte(n)} }

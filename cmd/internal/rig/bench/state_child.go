@@ -17,6 +17,7 @@ import (
 	"github.com/libp2p/go-libp2p/core/peer"
 
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/authors"
 	"github.com/formthefog/formation/crdt/statesync"
 	"github.com/formthefog/formation/crdt/stmt"
@@ -195,14 +196,14 @@ func (t stateTask) measureUpdate(ctx context.Context, w *stateWorld) (map[string
 }
 
 // updateOne returns the seconds for one signature and for one change of spec.
-func updateOne(ctx context.Context, r *statesync.Replica, a *crdt.Author, key ed25519.PrivateKey, spec crdt.Spec) (sign, update float64, err error) {
+func updateOne(ctx context.Context, r *statesync.Replica, a *crdt.Author, key ed25519.PrivateKey, spec appspec.Spec) (sign, update float64, err error) {
 	msg := make([]byte, 400)
 	copy(msg, spec.ID)
 	start := time.Now()
 	ed25519.Sign(key, msg)
 	sign = time.Since(start).Seconds()
 	start = time.Now()
-	raws, err := a.Set(spec.ID, func(s *crdt.Spec) { s.Restart++ })
+	raws, err := a.Set(spec.ID, func(s *appspec.Spec) { s.Restart++ })
 	if err == nil {
 		_, err = r.Submit(ctx, raws...)
 	}

@@ -7,7 +7,7 @@ import (
 	"path/filepath"
 	"time"
 
-	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/authors"
 	"github.com/formthefog/formation/crdt/statesync"
 	"github.com/formthefog/formation/crdt/stmt"
@@ -132,7 +132,7 @@ func updateOwner(ctx context.Context, w *stateWorld, r *statesync.Replica, o, n 
 		now := time.Now().Add(time.Duration(i+1) * pause)
 		a.Now = func() time.Time { return now }
 		for _, spec := range specs {
-			raws, err := a.Set(spec.ID, func(s *crdt.Spec) { s.Replicas = 3 + i%2; s.Restart++ })
+			raws, err := a.Set(spec.ID, func(s *appspec.Spec) { s.Replicas = 3 + i%2; s.Restart++ })
 			if err == nil {
 				_, err = r.Submit(ctx, raws...)
 			}

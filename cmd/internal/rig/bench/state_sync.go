@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/authors"
 	"github.com/formthefog/formation/crdt/stmt"
 )
@@ -51,7 +52,7 @@ func measureStateSync(_ context.Context, e *env) (map[string]float64, error) {
 			return nil, err
 		}
 		a.Now = func() time.Time { return time.Now().Add(time.Hour) }
-		made, err := a.Set(ids[i], func(s *crdt.Spec) { s.Replicas++ })
+		made, err := a.Set(ids[i], func(s *appspec.Spec) { s.Replicas++ })
 		if err != nil {
 			return nil, err
 		}

@@ -13,6 +13,7 @@ import (
 	"time"
 
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/authors"
 	"github.com/formthefog/formation/crdt/automerge"
 	"github.com/formthefog/formation/crdt/statesync"
@@ -77,7 +78,7 @@ func (w *stateWorld) createInstances(n int) (raws [][]byte, ids []string, err er
 		}
 		held := crdt.NewState(w.net, stmt.Key{}, crdt.NewModel())
 		for i := range statePerOwner {
-			id, made, err := a.Create(crdt.Spec{
+			id, made, err := a.Create(appspec.Spec{
 				Name: fmt.Sprintf("app-%d", i), Pack: benchPackCID, Replicas: 3, VCPU: 2, MemoryBytes: 1 << 30, DiskBytes: 5 << 30,
 				Env: map[string]string{"PORT": "8080", "MODE": "production"}, Expose: []string{"8080/tcp"},
 			})

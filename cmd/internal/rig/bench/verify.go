@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/fogvm/confidential/attest/simulated"
 	"github.com/formthefog/formation/fogvm/confidential/chainfile"
@@ -56,7 +57,7 @@ func makeAttestedChain() ([]byte, error) {
 		return nil, err
 	}
 	w := custodytest.NewSimulated(setUp{}, storerun.ConfidentialLocked)
-	w.Change(func(s *crdt.Spec) { s.Replicas = len(attestedHosts) })
+	w.Change(func(s *appspec.Spec) { s.Replicas = len(attestedHosts) })
 	pack := w.Spec().Pack
 	c := chainfile.Chain[struct{}]{Name: w.Network.Name, Root: w.Network.Root, Instance: w.Instance, Statements: w.News().Statements, Booted: w.Roots(pack)}
 	_, base, err := c.Booted.Pack(pack)

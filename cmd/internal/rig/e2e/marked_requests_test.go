@@ -22,7 +22,7 @@ import (
 	"go.yaml.in/yaml/v3"
 
 	"github.com/formthefog/formation/cmd/internal/protocol/api"
-	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/crdt/variable"
 	"github.com/formthefog/formation/fogvm/guestwire"
@@ -120,7 +120,7 @@ func (a target) streamRequests(t *testing.T, checkpoint string) map[string][]byt
 		must(t, err)
 		return append(binary.BigEndian.AppendUint32(nil, uint32(len(raw))), raw...)
 	}
-	doc, err := crdt.ParseDocID(a.ID)
+	doc, err := appspec.ParseDocID(a.ID)
 	must(t, err)
 	pack, port := cid.MustParse(a.Pack).Bytes(), api.ProxyRequest{Instance: a.ID, Port: 8080}
 	get := []byte("GET /row HTTP/1.0\r\n\r\n")

@@ -13,7 +13,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/protocol/api"
 	"github.com/formthefog/formation/cmd/internal/protocol/keystore"
 	"github.com/formthefog/formation/cmd/internal/protocol/sitepass"
-	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/stmt"
 )
 
@@ -197,7 +197,7 @@ func (s *releasedSwarm) makeCutoff(u user) {
 		node, network := m.dial()
 		for round := byte(1); round <= 3; round++ {
 			for segment := range byte(8) {
-				page := map[string][]crdt.DocID{"dead": {{segment << 5, round}}}
+				page := map[string][]appspec.DocID{"dead": {{segment << 5, round}}}
 				raw, err := stmt.SignBody(busyOwner, stmt.Statement{Kind: stmt.KindOwner, Network: network, Epoch: uint64(round)}, page)
 				must(s.t, err)
 				_, err = node.Submit(s.t.Context(), [][]byte{raw})

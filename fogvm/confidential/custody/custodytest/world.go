@@ -13,6 +13,7 @@ import (
 	"github.com/multiformats/go-multihash"
 
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/authors"
 	"github.com/formthefog/formation/crdt/instancekey"
 	"github.com/formthefog/formation/crdt/reach"
@@ -83,8 +84,8 @@ func newWorld(t testing.TB, confidential string, simulates bool) *World {
 // Create adds an instance like the World's own.
 func (w *World) Create(name, pack string) string {
 	hosts := []stmt.Key{Key("n1"), Key("n2"), Key("n3")}
-	id, raws, err := w.Author.Create(crdt.Spec{
-		Name: name, Pack: pack, Replicas: 2, Operators: hosts, Voters: hosts, Replicate: crdt.ReplicateSync, Grant: custody.NewGrant(1_800_000_000, w.simulates),
+	id, raws, err := w.Author.Create(appspec.Spec{
+		Name: name, Pack: pack, Replicas: 2, Operators: hosts, Voters: hosts, Replicate: appspec.ReplicateSync, Grant: custody.NewGrant(1_800_000_000, w.simulates),
 	})
 	w.Apply(raws, err)
 	return id
@@ -107,7 +108,7 @@ func (w *World) Member(m stmt.MemberBody) {
 }
 
 // Change signs a change of the instance.
-func (w *World) Change(change func(*crdt.Spec)) { w.Apply(w.Author.Set(w.Instance, change)) }
+func (w *World) Change(change func(*appspec.Spec)) { w.Apply(w.Author.Set(w.Instance, change)) }
 
 // SetSecret signs a secret of the instance.
 func (w *World) SetSecret(name, value string, env bool) {
@@ -119,7 +120,7 @@ func (w *World) SetSecret(name, value string, env bool) {
 }
 
 // Spec returns the instance's current spec.
-func (w *World) Spec() crdt.Spec {
+func (w *World) Spec() appspec.Spec {
 	spec, _ := w.State.View().Instance(w.Instance)
 	return spec
 }
@@ -134,7 +135,7 @@ func (w *World) Vendor() [][]byte { return [][]byte{w.Processor.Root()} }
 
 // News returns the current statements about the instance and all nodes.
 func (w *World) News() *custody.News {
-	doc, err := crdt.ParseDocID(w.Instance)
+	doc, err := appspec.ParseDocID(w.Instance)
 	w.Must(err)
 	return &custody.News{Statements: w.State.GrantStatements(doc, []stmt.Key{Key("n1"), Key("n2"), Key("n3"), Key("stranger")})}
 }

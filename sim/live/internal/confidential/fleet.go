@@ -25,6 +25,7 @@ import (
 	"github.com/libp2p/go-libp2p/core/peer"
 
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/authors"
 	"github.com/formthefog/formation/crdt/instancekey"
 	"github.com/formthefog/formation/crdt/statesync"
@@ -65,7 +66,7 @@ type Fleet struct {
 
 	// Ship sets these, before any guest exists.
 	view      *crdt.View
-	spec      crdt.Spec
+	spec      appspec.Spec
 	key       instancekey.Key
 	withdrawn release
 
@@ -167,9 +168,9 @@ func (f *Fleet) Ship(ctx context.Context, to *statesync.Replica) error {
 		return err
 	}
 	first := f.world.NewPack("app", "a runtime with a hole", run.ConfidentialOn)
-	id, raws, err := author.Create(crdt.Spec{
+	id, raws, err := author.Create(appspec.Spec{
 		Name: "confidential", Pack: first, Replicas: f.cfg.Replicas, Operators: f.hostKeys(), Voters: f.voterKeys(),
-		Replicate: crdt.ReplicateSync, Grant: custody.NewGrant(grantTime, false),
+		Replicate: appspec.ReplicateSync, Grant: custody.NewGrant(grantTime, false),
 	})
 	if err == nil {
 		_, err = to.Submit(ctx, raws...)
@@ -178,7 +179,7 @@ func (f *Fleet) Ship(ctx context.Context, to *statesync.Replica) error {
 		return err
 	}
 	f.withdrawn = release{first, to.GrantStatements(id, f.hostKeys())}
-	if raws, err = author.Set(id, func(s *crdt.Spec) { s.Pack = f.world.NewPack("app", "runtime", run.ConfidentialOn) }); err == nil {
+	if raws, err = author.Set(id, func(s *appspec.Spec) { s.Pack = f.world.NewPack("app", "runtime", run.ConfidentialOn) }); err == nil {
 		_, err = to.Submit(ctx, raws...)
 	}
 	f.mu.Lock()

@@ -20,6 +20,7 @@ import (
 
 	"github.com/formthefog/formation/cmd/internal/node/self/nodetest"
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/crdt/statesync"
 	"github.com/formthefog/formation/crdt/stmt"
@@ -60,7 +61,7 @@ func newHosted(t *testing.T) *hosted {
 	}
 	t.Cleanup(func() { h.state.Close() })
 	olga := nodetest.NewAuthor(t, seedKey(9), network)
-	id, raws, err := olga.Create(crdt.Spec{Name: "app", Replicas: 3})
+	id, raws, err := olga.Create(appspec.Spec{Name: "app", Replicas: 3})
 	if err != nil {
 		t.Fatal(err)
 	}

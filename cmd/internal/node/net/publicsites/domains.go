@@ -18,6 +18,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/protocol/api"
 	"github.com/formthefog/formation/cmd/internal/protocol/sitecert"
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/internal/wakeup"
 	"github.com/formthefog/formation/wg/ingress"
 )
@@ -94,7 +95,7 @@ func (n *siteNames) markApplied(r *appliedRoutes) { close(n.applied.Swap(r).repl
 // awaitRoutes returns the routes once they reflect a generation of an instance and the present proofs, or ctx ends.
 func (n *siteNames) awaitRoutes(ctx context.Context, id string, generation uint64) (*appliedRoutes, uint64) {
 	for proofs := n.prover.Version(); ; {
-		r, spec := n.applied.Load(), crdt.Spec{}
+		r, spec := n.applied.Load(), appspec.Spec{}
 		if r.view != nil {
 			spec, _ = r.view.Instance(id)
 		}

@@ -8,6 +8,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/protocol/api"
 	"github.com/formthefog/formation/cmd/internal/protocol/sitepass"
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/reach"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/wg/ingress"
@@ -62,7 +63,7 @@ func TestNoOtherOwnerTakesANameOrPortFromARunningSite(t *testing.T) {
 	if names := table.Names["lower-key"]; len(names) != 1 || names[0].State != api.SiteTaken {
 		t.Errorf("the other owner is told %+v", names)
 	}
-	w.specs[0].Phase = crdt.PhaseStopped
+	w.specs[0].Phase = appspec.PhaseStopped
 	if got := BuildTable(w, c).Sites["web.apps.test"].Instance; got != "proven" {
 		t.Errorf("once the holder is stopped, %q has the name", got)
 	}
@@ -86,7 +87,7 @@ func TestASiteWithAPasswordPrefersHTTPSUnderEveryName(t *testing.T) {
 func TestAConfidentialDomainIsPassedThroughOrRefused(t *testing.T) {
 	w := &world{}
 	w.add("i", "web", 1, "80/tcp public", 1)
-	w.specs[0].Grant, w.specs[0].Domains = &crdt.Grant{}, []string{"shop.test", "a.test/path", "b.test port=81", "c.test allow-http", "d.test redirect=shop.test", "e.test hsts"}
+	w.specs[0].Grant, w.specs[0].Domains = &appspec.Grant{}, []string{"shop.test", "a.test/path", "b.test port=81", "c.test allow-http", "d.test redirect=shop.test", "e.test hsts"}
 	w.addWithDomains("plain", 1, "shop.test/api")
 	sites := BuildTable(w, Config{CheckProof: provenFor(1)}).Sites
 	if s := sites["shop.test"]; len(sites) != 1 || !s.PassThrough || s.Port != reach.SiteTLSPort {
@@ -119,7 +120,7 @@ func TestADomainEndsOnlyWithAReleaseThatIsReady(t *testing.T) {
 	s := &w.specs[0]
 	s.Pack, s.Generation = "bafyreigdyrzt5sfp7udm7hu76uh7y26nf3efuylqabf3oclgtqy55fbzdi", 1
 	first := *s
-	release := func(fallback crdt.Spec) {
+	release := func(fallback appspec.Spec) {
 		s.Restart++
 		if err := s.SetFallback(&fallback, nil, time.Minute); err != nil {
 			t.Fatal(err)

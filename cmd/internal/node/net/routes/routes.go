@@ -32,7 +32,7 @@ import (
 
 	"github.com/formthefog/formation/cmd/internal/protocol/api"
 	"github.com/formthefog/formation/cmd/internal/protocol/sitepass"
-	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/names"
 	"github.com/formthefog/formation/crdt/reach"
 	"github.com/formthefog/formation/crdt/stmt"
@@ -50,7 +50,7 @@ type Config struct {
 	// IsDead reports whether a node is known to be dead. If it is nil, no node is.
 	IsDead func(stmt.Key) bool
 	// Serves reports whether the operator lets an instance have routes. If it is nil, all may.
-	Serves func(*crdt.Spec) bool
+	Serves func(*appspec.Spec) bool
 	// Holders are those of the previous Table.
 	Holders Holders
 	// CheckProof returns nil if DNS names the owner of a host. If it is nil, no owner has a proof.
@@ -60,7 +60,7 @@ type Config struct {
 // Swarm is the part of the shared state that routes depend on. *crdt.View implements it.
 type Swarm interface {
 	reach.Claims
-	Instances() []crdt.Spec
+	Instances() []appspec.Spec
 }
 
 // ReplicaID returns the ID that a replica has as an [ingress.Replica].
@@ -104,7 +104,7 @@ func BuildTable(s Swarm, c Config) Table {
 		UnderWildcard: map[string]bool{},
 	}}
 	specs := slices.Clone(s.Instances())
-	slices.SortFunc(specs, func(x, y crdt.Spec) int {
+	slices.SortFunc(specs, func(x, y appspec.Spec) int {
 		return cmp.Or(cmp.Compare(b.ownerPriority(x.Owner), b.ownerPriority(y.Owner)), x.Owner.Compare(y.Owner), cmp.Compare(x.Name, y.Name), cmp.Compare(x.ID, y.ID))
 	})
 	for i := 0; i < len(specs); {
@@ -133,14 +133,14 @@ type builder struct {
 
 // app is an instance that the ingress may serve.
 type app struct {
-	spec        *crdt.Spec // see reach.AsServed
+	spec        *appspec.Spec // see reach.AsServed
 	replicas    []ingress.Replica
 	isChanging  bool
 	isReady     bool
 	isOperators bool
 }
 
-func (a *app) isStopped() bool { return a.spec.Phase == crdt.PhaseStopped || a.spec.Replicas == 0 }
+func (a *app) isStopped() bool { return a.spec.Phase == appspec.PhaseStopped || a.spec.Replicas == 0 }
 
 func (a *app) siteService(port int) ingress.Service {
 	s := ingress.Service{Port: port, Replicas: a.replicas, Changing: a.isChanging, Sleeps: a.spec.Sleeps(), Owner: a.spec.Owner.String(), Instance: a.spec.ID,
@@ -162,7 +162,7 @@ func (b *builder) ownerPriority(owner stmt.Key) int {
 }
 
 // addInstance adds an instance's claims. isUnique reports whether its name is unique for its owner.
-func (b *builder) addInstance(spec *crdt.Spec, isUnique bool) {
+func (b *builder) addInstance(spec *appspec.Spec, isUnique bool) {
 	signed := spec.Domains
 	spec = new(reach.AsServed(b.s, *spec))
 	if len(reach.PublicPorts(spec)) == 0 && len(spec.Domains) == 0 {
@@ -227,7 +227,7 @@ func (b *builder) assignPorts() {
 // backendReplicas returns the ready replicas, followed by the others: a replica may miss a health
 // check while it works on a long request. Clients see only the slot, which does not reveal the
 // host.
-func (b *builder) backendReplicas(spec *crdt.Spec) (out []ingress.Replica) {
+func (b *builder) backendReplicas(spec *appspec.Spec) (out []ingress.Replica) {
 	add := func(places []reach.Place, resting bool) {
 		for _, p := range places {
 			out = append(out, ingress.Replica{ID: ReplicaID(spec.ID, p), Gone: b.c.IsDead != nil && b.c.IsDead(p.Node),

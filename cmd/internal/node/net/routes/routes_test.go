@@ -10,6 +10,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/protocol/nodelabel"
 	"github.com/formthefog/formation/cmd/internal/protocol/siteurls"
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/names"
 	"github.com/formthefog/formation/crdt/reach"
 	"github.com/formthefog/formation/crdt/stmt"
@@ -18,20 +19,20 @@ import (
 
 // world is a Swarm made by hand.
 type world struct {
-	specs  []crdt.Spec
+	specs  []appspec.Spec
 	claims []crdt.Claim
 }
 
-func (w *world) Instances() []crdt.Spec { return w.specs }
+func (w *world) Instances() []appspec.Spec { return w.specs }
 func (w *world) Claims(id string) []crdt.Claim {
 	return slices.DeleteFunc(slices.Clone(w.claims), func(c crdt.Claim) bool { return c.Instance != id })
 }
-func (w *world) MayRun(_ *crdt.Spec, node stmt.Key) bool { return node != key('n', 9) }
+func (w *world) MayRun(_ *appspec.Spec, node stmt.Key) bool { return node != key('n', 9) }
 
 func key(kind byte, n int) stmt.Key { return stmt.Key{kind, byte(n)} }
 
 func (w *world) add(id, name string, owner int, expose string, nodes ...int) {
-	w.specs = append(w.specs, crdt.Spec{ID: id, Name: name, Owner: key('o', owner), Replicas: 2, Expose: strings.Split(expose, ", ")})
+	w.specs = append(w.specs, appspec.Spec{ID: id, Name: name, Owner: key('o', owner), Replicas: 2, Expose: strings.Split(expose, ", ")})
 	for slot, n := range nodes {
 		w.claims = append(w.claims, crdt.Claim{Node: key('n', n), Instance: id, Owner: key('o', owner), Slot: slot, Generation: 1, Ready: true})
 	}
@@ -40,7 +41,7 @@ func (w *world) add(id, name string, owner int, expose string, nodes ...int) {
 func TestAConfidentialSiteIsOnlyPassedThrough(t *testing.T) {
 	w := &world{}
 	w.add("i", "web", 1, "80/tcp public, 81/tcp public", 1)
-	w.specs[0].Grant = &crdt.Grant{}
+	w.specs[0].Grant = &appspec.Grant{}
 	d := BuildTable(w, Config{Domains: []string{"example"}, Low: 1, High: 65535}).Desired
 	if site := d.Sites["web.example"]; !site.PassThrough || site.Port != reach.SiteTLSPort || len(d.Ports) != 1 || d.Ports[ingress.Port{Network: "tcp", Number: 81}].Port != 81 {
 		t.Errorf("%+v", d)

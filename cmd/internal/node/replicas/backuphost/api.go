@@ -18,6 +18,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/protocol/backups/place"
 	"github.com/formthefog/formation/cmd/internal/protocol/backups/series"
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/p2p/fair"
 )
@@ -33,7 +34,7 @@ func placeProblem(err error) error {
 }
 
 // CheckPlace implements api.Backups. Only a node that runs the instance writes anything for it.
-func (b *Host) CheckPlace(ctx context.Context, spec crdt.Spec, p api.BackupPlace) (out api.CheckedPlace, err error) {
+func (b *Host) CheckPlace(ctx context.Context, spec appspec.Spec, p api.BackupPlace) (out api.CheckedPlace, err error) {
 	claims := b.cfg.State.View().Claims(spec.ID)
 	at := slices.IndexFunc(claims, func(c crdt.Claim) bool { return c.Node == stmt.KeyOf(b.cfg.Key) })
 	if at < 0 {

@@ -27,6 +27,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/protocol/history"
 	"github.com/formthefog/formation/cmd/internal/protocol/sitepass"
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/crdt/reach"
 	"github.com/formthefog/formation/crdt/statesync"
@@ -120,7 +121,7 @@ func (b *Host) listReplicas() (list []backupjobs.Replica, known bool) {
 		}
 		r := backupjobs.Replica{VM: vm.ID, Spec: spec, Slot: slot, Secret: b.cfg.Secrets.BackupsSecret(instance), NoFolder: b.refuseFolder(&spec)}
 		schedule, err := backup.ParseSchedule(r.Secret, instance)
-		if err != nil && spec.Backups == (crdt.Backups{}) { // only the secret can tell whether the owner has ended the schedule
+		if err != nil && spec.Backups == (appspec.Backups{}) { // only the secret can tell whether the owner has ended the schedule
 			continue
 		}
 		r.Restored, r.HasVolumes = vm.Restored != "", vm.Size.VolumeBytes > 0
@@ -136,7 +137,7 @@ func (b *Host) listReplicas() (list []backupjobs.Replica, known bool) {
 }
 
 // whyBackupWaits returns "" if the holder of a replica can back it up now.
-func whyBackupWaits(spec crdt.Spec, claim crdt.Claim, vm vmhost.Status, onlySettings, isProject bool) string {
+func whyBackupWaits(spec appspec.Spec, claim crdt.Claim, vm vmhost.Status, onlySettings, isProject bool) string {
 	// A replica with data of its own may never get that of a restore, so its backups go on.
 	restore, floor := spec.Restores[claim.Slot].ID, spec.RestoreFloor(claim.Slot)
 	hasData := vm.HasVolumes || vm.Size.VolumeBytes == 0 && vm.HasData
@@ -156,11 +157,11 @@ func whyBackupWaits(spec crdt.Spec, claim crdt.Claim, vm vmhost.Status, onlySett
 }
 
 // savesDisks reports whether the backups of an instance have its disks. Replicas that store nothing need none.
-func savesDisks(v *crdt.View, s crdt.Spec) bool {
+func savesDisks(v *crdt.View, s appspec.Spec) bool {
 	return s.Replicas <= 1 || slices.ContainsFunc(v.Claims(s.ID), func(c crdt.Claim) bool { return c.Written == codes.WrittenData })
 }
 
-func hasOnlySettings(v *crdt.View, s crdt.Spec) bool {
+func hasOnlySettings(v *crdt.View, s appspec.Spec) bool {
 	return s.Labels[plan.VolumesLabel] == "" && !savesDisks(v, s)
 }
 
@@ -231,7 +232,7 @@ func (b *Host) describeReplica(r backupjobs.Replica, c vmhost.Checkpoint) (m bac
 	// The data belongs to the release that serves.
 	claim, _ := b.findClaim(v, spec.ID, r.Slot)
 	previous, isPrevious := reach.Previous(&spec)
-	if isPrevious = isPrevious && (spec.WhyUndone(&claim) != "" || c.Pack == previous.Pack && c.Pack != spec.Pack); isPrevious {
+	if isPrevious = isPrevious && (claim.WhyUndone(&spec) != "" || c.Pack == previous.Pack && c.Pack != spec.Pack); isPrevious {
 		spec = previous
 	}
 	var gaps []string
@@ -259,7 +260,7 @@ func (b *Host) describeReplica(r backupjobs.Replica, c vmhost.Checkpoint) (m bac
 	}
 	if values == nil { // a restore then holds the app until the owner has set them
 		for _, s := range v.Secrets(spec.ID) {
-			if name := storerun.NeededSecret(s.Name, s.Env); s.Name != crdt.BackupsSecret && !slices.Contains(m.Settings.SecretNames, name) {
+			if name := storerun.NeededSecret(s.Name, s.Env); s.Name != appspec.BackupsSecret && !slices.Contains(m.Settings.SecretNames, name) {
 				m.Settings.SecretNames = append(m.Settings.SecretNames, name)
 			}
 		}
@@ -294,7 +295,7 @@ func (b *Host) listPacks(ctx context.Context, owner stmt.Key, pack string) ([]se
 
 // refuseFolder fails if an instance may not add backups to the node's folders, which count towards no
 // limit. An operator who names the folder has offered it.
-func (b *Host) refuseFolder(s *crdt.Spec) error {
+func (b *Host) refuseFolder(s *appspec.Spec) error {
 	_, isRefused := b.cfg.Terms.RefusalOf(s)
 	isLimited := b.cfg.Terms.DiskShare(s.Owner) > 0 || s.OwnerIsPublic && !slices.Contains(b.cfg.Terms.Operators(), s.Owner)
 	switch {

@@ -28,7 +28,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/protocol/backups/place"
 	"github.com/formthefog/formation/cmd/internal/protocol/backups/series"
 	"github.com/formthefog/formation/cmd/internal/protocol/text/progress"
-	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/internal/jsonfile"
 	"github.com/formthefog/formation/internal/panics"
@@ -38,7 +38,7 @@ import (
 // Replica is a replica on this node whose instance has a schedule.
 type Replica struct {
 	VM     string // its ID
-	Spec   crdt.Spec
+	Spec   appspec.Spec
 	Slot   int
 	Secret []byte // the value of crdt.BackupsSecret; nil: this node lacks it
 	Waits  string // why it cannot be backed up now; "": it can

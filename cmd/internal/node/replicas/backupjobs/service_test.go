@@ -21,7 +21,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/protocol/backups/backup"
 	"github.com/formthefog/formation/cmd/internal/protocol/backups/place"
 	"github.com/formthefog/formation/cmd/internal/protocol/backups/series"
-	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/stmt"
 )
 
@@ -52,7 +52,7 @@ type node struct {
 }
 
 func newNode(t *testing.T, key byte, folder string, change func(*Replica)) *node {
-	spec := crdt.Spec{ID: strings.Repeat("a", 32), Name: "db", Owner: stmt.KeyOf(owner), Backups: crdt.Backups{Seconds: 3600}}
+	spec := appspec.Spec{ID: strings.Repeat("a", 32), Name: "db", Owner: stmt.KeyOf(owner), Backups: appspec.Backups{Seconds: 3600}}
 	indexKey := series.DeriveKey(owner, spec.ID)
 	secret, err := json.Marshal(backup.Schedule{Instance: spec.ID, Seconds: 3600, Keep: series.Keep{Last: 3}, Place: place.Address{To: "."}, Key: indexKey[:]})
 	must(t, err)

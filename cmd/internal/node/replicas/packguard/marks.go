@@ -13,6 +13,7 @@ import (
 
 	"github.com/formthefog/formation/cmd/internal/protocol/packproof"
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/internal/jsonfile"
 	"github.com/formthefog/formation/internal/wakeup"
@@ -37,18 +38,18 @@ func (g *Guard) Receive(ctx context.Context, owner stmt.Key, pack cid.Cid, proof
 
 // Remember turns the proofs in specs into marks.
 func (g *Guard) Remember(ctx context.Context) error {
-	return g.markUsers(ctx, func(u *crdt.Spec, _ []mark) bool { return len(u.PackProofs) > 0 },
+	return g.markUsers(ctx, func(u *appspec.Spec, _ []mark) bool { return len(u.PackProofs) > 0 },
 		func(s standing, owner stmt.Key) bool { return slices.Contains(s.proven, owner) })
 }
 
 // AdoptUsers entitles the owners that use a pack of this node without a proof. Call it once, when the node's last run
 // was of a version that gave every pack without a mark to every member.
 func (g *Guard) AdoptUsers(ctx context.Context) error {
-	return g.markUsers(ctx, func(_ *crdt.Spec, marks []mark) bool { return len(marks) == 0 }, func(standing, stmt.Key) bool { return true })
+	return g.markUsers(ctx, func(_ *appspec.Spec, marks []mark) bool { return len(marks) == 0 }, func(standing, stmt.Key) bool { return true })
 }
 
 // markUsers marks the owners of the instances that pass both tests. The first spares reading most packs.
-func (g *Guard) markUsers(ctx context.Context, mayPass func(*crdt.Spec, []mark) bool, passes func(standing, stmt.Key) bool) error {
+func (g *Guard) markUsers(ctx context.Context, mayPass func(*appspec.Spec, []mark) bool, passes func(standing, stmt.Key) bool) error {
 	unmarked := map[string][]stmt.Key{}
 	g.mu.Lock()
 	g.indexView()

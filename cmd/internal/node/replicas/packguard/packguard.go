@@ -18,6 +18,7 @@ import (
 
 	"github.com/formthefog/formation/cmd/internal/protocol/packproof"
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/internal/jsonfile"
@@ -44,7 +45,7 @@ type Guard struct {
 	mu        sync.Mutex
 	marks     map[string][]mark // by pack, as in the file
 	indexed   *crdt.View
-	users     map[string][]*crdt.Spec       // of indexed, by pack
+	users     map[string][]*appspec.Spec    // of indexed, by pack
 	published map[string][]crdt.Publication // likewise
 }
 
@@ -63,7 +64,7 @@ func (g *Guard) indexView() {
 	if v == g.indexed {
 		return
 	}
-	g.indexed, g.users, g.published = v, map[string][]*crdt.Spec{}, map[string][]crdt.Publication{}
+	g.indexed, g.users, g.published = v, map[string][]*appspec.Spec{}, map[string][]crdt.Publication{}
 	for _, p := range v.Publications() {
 		g.published[p.Pack] = append(g.published[p.Pack], p)
 	}
@@ -83,8 +84,8 @@ type standing struct {
 	block     []byte
 	author    stmt.Key
 	isPrivate bool
-	proven    []stmt.Key   // the entitled owners, besides the author
-	users     []*crdt.Spec // the instances of entitled owners
+	proven    []stmt.Key      // the entitled owners, besides the author
+	users     []*appspec.Spec // the instances of entitled owners
 }
 
 func (s standing) isEntitled(owner stmt.Key) bool {
@@ -117,7 +118,7 @@ func (g *Guard) assess(ctx context.Context, c cid.Cid) (s standing, err error) {
 			s.proven = append(s.proven, u.Owner)
 		}
 	}
-	s.users = slices.DeleteFunc(slices.Clone(users), func(u *crdt.Spec) bool { return !s.isEntitled(u.Owner) })
+	s.users = slices.DeleteFunc(slices.Clone(users), func(u *appspec.Spec) bool { return !s.isEntitled(u.Owner) })
 	s.isPrivate = !slices.ContainsFunc(publications, func(p crdt.Publication) bool {
 		return IsProven(p, s.block) || p.Proof == packproof.ForMembers(p.Owner, s.block)
 	})
@@ -184,7 +185,7 @@ func (g *Guard) isHost(s standing, node stmt.Key) bool {
 		return false
 	}
 	w := g.cfg.World(s.view)
-	return slices.ContainsFunc(s.users, func(u *crdt.Spec) bool { return w.NeedsRelease(u, node) })
+	return slices.ContainsFunc(s.users, func(u *appspec.Spec) bool { return w.NeedsRelease(u, node) })
 }
 
 // mayRead reports whether a session is that of an entitled owner, with a key that may read the pack.
@@ -196,7 +197,7 @@ func (g *Guard) mayRead(s standing, a Asker) bool {
 		return !g.hasBuiltAsRemovedKey(s, a.Owner)
 	}
 	d, listed := s.view.Device(a.Owner, a.Device)
-	return listed && (d.MayReadAll() || a.Device == s.author || slices.ContainsFunc(s.view.InstancesOf(a.Owner), func(u crdt.Spec) bool {
+	return listed && (d.MayReadAll() || a.Device == s.author || slices.ContainsFunc(s.view.InstancesOf(a.Owner), func(u appspec.Spec) bool {
 		isRelease := u.Pack == s.pack.String() || u.Fallback.Pack == s.pack.String() || u.Name == s.name
 		return isRelease && (d.MayRead(u.Name) || slices.Contains(u.Delegates, a.Device))
 	}))

@@ -15,6 +15,7 @@ import (
 
 	"github.com/formthefog/formation/cmd/internal/protocol/packproof"
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/authors"
 	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/crdt/stmt"
@@ -69,7 +70,7 @@ func (r *rig) isRemoved(owner, key stmt.Key) bool { return r.removed == [2]stmt.
 
 // worldOf has no nodes but the holders, so none is a spare.
 func (r *rig) worldOf(v *crdt.View) plan.World {
-	w := plan.World{Instances: v.Instances(), Claims: map[string][]crdt.Claim{}, MayRun: func(*crdt.Spec, stmt.Key) bool { return true }}
+	w := plan.World{Instances: v.Instances(), Claims: map[string][]crdt.Claim{}, MayRun: func(*appspec.Spec, stmt.Key) bool { return true }}
 	for id, node := range r.holders {
 		w.Claims[id] = []crdt.Claim{{Node: node, Instance: id}}
 	}
@@ -91,7 +92,7 @@ func (r *rig) authorOf(owner ed25519.PrivateKey) *crdt.Author {
 
 // ship signs an instance of a pack, which a node then claims.
 func (r *rig) ship(owner ed25519.PrivateKey, pack cid.Cid, on Asker, proofs ...string) string {
-	id, raws, err := r.authorOf(owner).Create(crdt.Spec{Name: "web", Replicas: 1, Pack: pack.String(), PackProofs: proofs})
+	id, raws, err := r.authorOf(owner).Create(appspec.Spec{Name: "web", Replicas: 1, Pack: pack.String(), PackProofs: proofs})
 	r.holders[id] = on.Node
 	r.apply(raws, err)
 	return id

@@ -10,6 +10,7 @@ import (
 	"github.com/ipfs/go-cid"
 
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/fogvm/confidential/custody"
@@ -47,7 +48,7 @@ type KeyRelay interface {
 }
 
 // checkProtection returns an error unless an instance and its pack are both confidential, or both not.
-func checkProtection(s *crdt.Spec, root *store.Root) error {
+func checkProtection(s *appspec.Spec, root *store.Root) error {
 	switch isConfidential := root.Run.Confidential != ""; {
 	case isConfidential && s.Grant == nil:
 		return errors.New("its pack is confidential, but the instance is not; ship the pack under a new name, with a current version of form")
@@ -100,7 +101,7 @@ func (r *Reconciler) setLaunch(vm *vmhost.VM, base *store.Base, l custody.Launch
 }
 
 // makeConfidential completes the result of defineVM for a confidential instance.
-func (r *Reconciler) makeConfidential(ctx context.Context, vm *vmhost.VM, s crdt.Spec, v plan.VM) error {
+func (r *Reconciler) makeConfidential(ctx context.Context, vm *vmhost.VM, s appspec.Spec, v plan.VM) error {
 	rt, err := r.loadRuntime(ctx, vm.Pack)
 	if err != nil {
 		return err
@@ -161,7 +162,7 @@ func keeperID(owner stmt.Key, base cid.Cid) string {
 	return fmt.Sprintf("keys-%x", sum[:10])
 }
 
-func (r *Reconciler) defineKeeper(ctx context.Context, s *crdt.Spec, pack string) (vm vmhost.VM, roots custody.Roots, err error) {
+func (r *Reconciler) defineKeeper(ctx context.Context, s *appspec.Spec, pack string) (vm vmhost.VM, roots custody.Roots, err error) {
 	rt, err := r.loadRuntime(ctx, pack)
 	if guard, has := r.cfg.Content.(PackGuard); has && err == nil {
 		err = guard.CheckUse(ctx, s.Owner, cid.MustParse(pack)) // loadRuntime has parsed it

@@ -10,6 +10,7 @@ import (
 	"github.com/ipfs/go-cid"
 
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/fogvm/guestwire"
@@ -172,7 +173,7 @@ type Config struct {
 	// Operators returns the current value of Node.Operators. It may be nil.
 	Operators func() []byte
 	// Refuses is plan.Input.Refuses. Call Kick when its answer changes.
-	Refuses func(s *crdt.Spec) (reason string, refused bool)
+	Refuses func(s *appspec.Spec) (reason string, refused bool)
 	// Labels, if not nil, returns further labels for the node record, such as those of plan.Terms.
 	Labels func() map[string]string
 	// AcceptLabel returns the value of plan.AcceptLabel for the node record. nil omits the label.

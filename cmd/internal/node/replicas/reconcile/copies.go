@@ -9,6 +9,7 @@ import (
 	"strings"
 
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/copyrules"
 	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/crdt/stmt"
@@ -28,7 +29,7 @@ type Copier interface {
 func slotOfVM(id string) (slot plan.Slot, ok bool) {
 	instance, number, _ := strings.Cut(id, "-")
 	n, err := strconv.Atoi(number)
-	return plan.Slot{Instance: instance, Slot: n}, err == nil && n >= 0 && n < crdt.MaxReplicas && plan.VMID(instance, n) == id
+	return plan.Slot{Instance: instance, Slot: n}, err == nil && n >= 0 && n < appspec.MaxReplicas && plan.VMID(instance, n) == id
 }
 
 // copyStatus returns this node's parts in the data of copied slots, for plan.

@@ -6,7 +6,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/copyrules"
 	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/crdt/stmt"
@@ -60,8 +60,8 @@ func TestCopyingServiceGetsWishesOnlyWhileTheNodeDecides(t *testing.T) {
 	t.Cleanup(m.kill)
 	<-m.state.Synced(0)
 	o := ship(t, m, l.add("one", store.RunConfig{}), 1)
-	o.set(m, func(s *crdt.Spec) {
-		s.Replicate, s.Labels = crdt.ReplicateStrict, map[string]string{plan.CopiesLabel: plan.CopiesKept}
+	o.set(m, func(s *appspec.Spec) {
+		s.Replicate, s.Labels = appspec.ReplicateStrict, map[string]string{plan.CopiesLabel: plan.CopiesKept}
 	})
 	within(t, 20*time.Second, "the node sees the instance", func() error {
 		if s := findSpec(m.rec.World(), o.id); s == nil || !s.HasCopies() {
@@ -91,7 +91,7 @@ func TestCopyingServiceGetsWishesOnlyWhileTheNodeDecides(t *testing.T) {
 	if m.rec.IsRestoreUnsafe(id) {
 		t.Error("a restore is unsafe although the spec has none")
 	}
-	o.set(m, func(s *crdt.Spec) { s.Restores = map[int]crdt.Restore{0: {ID: "r1"}} })
+	o.set(m, func(s *appspec.Spec) { s.Restores = map[int]appspec.Restore{0: {ID: "r1"}} })
 	within(t, 20*time.Second, "a restore waits for the standbys", func() error {
 		if parts := m.state.View().Copies(o.id); !parts[0].Copy.Unsafe || !m.rec.IsRestoreUnsafe(id) {
 			return fmt.Errorf("it publishes %v", parts)

@@ -10,7 +10,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/store"
@@ -25,7 +25,7 @@ func TestPackOfADiskIsKept(t *testing.T) {
 	m := newMachine(t, h, l, 1)
 	o := ship(t, m, one, 1)
 	o.waitReady(m, 1)
-	o.set(m, func(s *crdt.Spec) {
+	o.set(m, func(s *appspec.Spec) {
 		s.Pack = two
 		s.NameDisk("fresh")
 	})

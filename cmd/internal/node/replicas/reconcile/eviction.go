@@ -7,7 +7,7 @@ import (
 	"sync"
 	"time"
 
-	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/fogvm/vmhost"
@@ -46,7 +46,7 @@ func (r *Reconciler) updateEvictions(ctx context.Context, w plan.World) {
 			leaving[vm.ID] = slices.Contains(s.Leaving, r.cfg.Self) || e.leaving[vm.ID] && !w.MayRun(s, r.cfg.Self)
 			evicts = r.mustEvict(w, s, leaving[vm.ID])
 		} else if owner, err := stmt.ParseKey(vm.OwnerKey); err == nil && !evicts { // the VM of a deleted instance
-			evicts = r.mustEvict(w, &crdt.Spec{ID: instance, Owner: owner}, false)
+			evicts = r.mustEvict(w, &appspec.Spec{ID: instance, Owner: owner}, false)
 		}
 		if !evicts {
 			continue
@@ -67,7 +67,7 @@ func (r *Reconciler) updateEvictions(ctx context.Context, w plan.World) {
 // mustEvict reports whether this node's VMs of s must end at once. wasLeaving is true after an ordinary
 // change of hosts, which may end the node's rights while a VM without copies still shuts down. A VM with
 // copies has stopped by then, unless the owner has dropped the node without waiting.
-func (r *Reconciler) mustEvict(w plan.World, s *crdt.Spec, wasLeaving bool) bool {
+func (r *Reconciler) mustEvict(w plan.World, s *appspec.Spec, wasLeaving bool) bool {
 	if r.cfg.Refuses != nil {
 		if _, refused := r.cfg.Refuses(s); refused {
 			return true

@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/fogvm/vmhost"
@@ -16,14 +17,14 @@ import (
 // vouch signs the owner's vouch for m, or its withdrawal.
 func (o *owner) vouch(m *machine, withdrawn bool) {
 	old, _ := m.state.View().VouchesBy(o.a.Owner()).For(m.key)
-	raw, err := crdt.SignVouch(keyOf(200), network, crdt.Vouch{Node: m.key, Withdrawn: withdrawn, Seq: old.Seq + 1})
+	raw, err := crdt.SignVouch(keyOf(200), network, appspec.Vouch{Node: m.key, Withdrawn: withdrawn, Seq: old.Seq + 1})
 	must(o.t, err)
 	o.submit(m, [][]byte{raw})
 }
 
 func TestOnlyAProhibitionCutsAStopShort(t *testing.T) {
 	other := stmt.KeyOf(keyOf(2))
-	stop := func(m *machine, o *owner) { o.set(m, func(s *crdt.Spec) { s.Phase = crdt.PhaseStopped }) }
+	stop := func(m *machine, o *owner) { o.set(m, func(s *appspec.Spec) { s.Phase = appspec.PhaseStopped }) }
 	remove := func(m *machine, o *owner) {
 		raws, err := o.a.Delete(o.id)
 		if err != nil {
@@ -32,10 +33,10 @@ func TestOnlyAProhibitionCutsAStopShort(t *testing.T) {
 		o.submit(m, raws)
 	}
 	leave := func(m *machine, o *owner) {
-		o.set(m, func(s *crdt.Spec) { s.Operators, s.Leaving = []stmt.Key{other, o.a.Owner()}, []stmt.Key{m.key} })
+		o.set(m, func(s *appspec.Spec) { s.Operators, s.Leaving = []stmt.Key{other, o.a.Owner()}, []stmt.Key{m.key} })
 		o.vouch(m, true)
 		synctest.Wait()
-		o.set(m, func(s *crdt.Spec) { s.Leaving = nil })
+		o.set(m, func(s *appspec.Spec) { s.Leaving = nil })
 	}
 	for _, tt := range []struct {
 		name  string
@@ -50,8 +51,8 @@ func TestOnlyAProhibitionCutsAStopShort(t *testing.T) {
 		{"a refusal after the deletion", func(m *machine, o *owner) { remove(m, o); synctest.Wait(); m.refuses.Store(true) }, true},
 		{"a deletion", remove, false},
 		{"a stop", stop, false},
-		{"a restart", func(m *machine, o *owner) { o.set(m, func(s *crdt.Spec) { s.Restart++ }) }, false},
-		{"other hosts", func(m *machine, o *owner) { o.set(m, func(s *crdt.Spec) { s.Operators = []stmt.Key{other} }) }, false},
+		{"a restart", func(m *machine, o *owner) { o.set(m, func(s *appspec.Spec) { s.Restart++ }) }, false},
+		{"other hosts", func(m *machine, o *owner) { o.set(m, func(s *appspec.Spec) { s.Operators = []stmt.Key{other} }) }, false},
 		{"the end of leaving, without a vouch", leave, false},
 	} {
 		t.Run(tt.name, func(t *testing.T) {
@@ -64,7 +65,7 @@ func TestOnlyAProhibitionCutsAStopShort(t *testing.T) {
 				m.lingers.Store(true)
 				o := ship(t, m, l.add("one", store.RunConfig{}), 1)
 				o.vouch(m, false)
-				o.set(m, func(s *crdt.Spec) { s.Operators = []stmt.Key{o.a.Owner()} })
+				o.set(m, func(s *appspec.Spec) { s.Operators = []stmt.Key{o.a.Owner()} })
 				o.waitReady(m, 1)
 				tt.event(m, o)
 				m.rec.Kick()
@@ -85,8 +86,8 @@ func TestOnlyAProhibitionCutsAStopShort(t *testing.T) {
 
 // No standby can take over while the VM runs.
 func TestAHostThatIsDroppedEvictsAReplicaWithCopies(t *testing.T) {
-	r, w := &Reconciler{}, plan.World{MayRun: func(*crdt.Spec, stmt.Key) bool { return false }}
-	if !r.mustEvict(w, &crdt.Spec{Operators: []stmt.Key{{2}}, Replicate: crdt.ReplicateSync}, true) {
+	r, w := &Reconciler{}, plan.World{MayRun: func(*appspec.Spec, stmt.Key) bool { return false }}
+	if !r.mustEvict(w, &appspec.Spec{Operators: []stmt.Key{{2}}, Replicate: appspec.ReplicateSync}, true) {
 		t.Error("it keeps its whole stop timeout")
 	}
 }

@@ -9,7 +9,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/store"
 )
@@ -86,7 +86,7 @@ func TestAFullDiskTakesNoReplica(t *testing.T) {
 		}
 		return nil
 	})
-	id, raws, err := web.a.Create(crdt.Spec{Name: "db", Pack: p, Replicas: 1, VCPU: 1, MemoryBytes: 256 << 20, DiskBytes: 1 << 30})
+	id, raws, err := web.a.Create(appspec.Spec{Name: "db", Pack: p, Replicas: 1, VCPU: 1, MemoryBytes: 256 << 20, DiskBytes: 1 << 30})
 	must(t, err)
 	db := &owner{t, web.a, id}
 	db.submit(m, raws)

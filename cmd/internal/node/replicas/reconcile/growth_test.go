@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/fogvm/vmhost"
 	"github.com/formthefog/formation/store"
@@ -25,7 +26,7 @@ func TestGrowthWaitsForRoom(t *testing.T) {
 	before := m.vms.List()[0]
 	grow := func(o *owner, gib uint64, want func(c crdt.Claim, s vmhost.Status) bool) {
 		t.Helper()
-		o.set(m, func(s *crdt.Spec) { s.MemoryBytes = gib << 30 })
+		o.set(m, func(s *appspec.Spec) { s.MemoryBytes = gib << 30 })
 		within(t, 20*time.Second, "the claim", func() error {
 			claims, vms := m.state.View().Claims(o.id), m.vms.List()
 			i := slices.IndexFunc(vms, func(s vmhost.Status) bool { return s.ID == plan.VMID(o.id, 0) })
@@ -46,7 +47,7 @@ func TestGrowthWaitsForRoom(t *testing.T) {
 	}
 	grow(web, 5, has(5))
 	db := &owner{t, web.a, ""}
-	id, raws, err := web.a.Create(crdt.Spec{Name: "db", Pack: p, Replicas: 1, VCPU: 1, MemoryBytes: 1 << 30, DiskBytes: 1 << 30})
+	id, raws, err := web.a.Create(appspec.Spec{Name: "db", Pack: p, Replicas: 1, VCPU: 1, MemoryBytes: 1 << 30, DiskBytes: 1 << 30})
 	must(t, err)
 	db.id = id
 	db.submit(m, raws)
@@ -66,7 +67,7 @@ func TestReplicaServesWhileItsDiskGrows(t *testing.T) {
 	h, l := newHub(), newLibrary()
 	m := newMachine(t, h, l, 1)
 	web := ship(t, m, l.add("one", store.RunConfig{}), 1)
-	web.set(m, func(s *crdt.Spec) { s.NameDisk("named") })
+	web.set(m, func(s *appspec.Spec) { s.NameDisk("named") })
 	current := func() bool {
 		spec, _ := m.state.View().Instance(web.id)
 		claims := m.state.View().Claims(web.id)
@@ -79,7 +80,7 @@ func TestReplicaServesWhileItsDiskGrows(t *testing.T) {
 		return nil
 	})
 	before := m.vms.List()[0]
-	web.set(m, func(s *crdt.Spec) { s.DiskBytes *= 2 })
+	web.set(m, func(s *appspec.Spec) { s.DiskBytes *= 2 })
 	within(t, 20*time.Second, "the disk has grown", func() error {
 		claim, vm := m.state.View().Claims(web.id)[0], m.vms.List()[0]
 		if !claim.Ready || vm.Launches != before.Launches {

@@ -11,6 +11,7 @@ import (
 	"github.com/libp2p/go-libp2p/core/peer"
 
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/fogvm/guestwire"
@@ -28,8 +29,8 @@ const (
 )
 
 type hostKeyRequest struct {
-	Instance crdt.DocID `cbor:"i"`
-	Slot     int        `cbor:"s"`
+	Instance appspec.DocID `cbor:"i"`
+	Slot     int           `cbor:"s"`
 }
 
 // hostKeyAnswer is empty if the node does not have the key.
@@ -40,7 +41,7 @@ type hostKeyAnswer struct {
 
 // hostKeySources returns the live nodes that may have a slot's key: those with a claim on the slot,
 // and the standbys.
-func hostKeySources(w plan.World, s *crdt.Spec, slot int, self stmt.Key) (out []stmt.Key) {
+func hostKeySources(w plan.World, s *appspec.Spec, slot int, self stmt.Key) (out []stmt.Key) {
 	var all []stmt.Key
 	for _, c := range w.Claims[s.ID] {
 		if c.Slot == slot {
@@ -84,7 +85,7 @@ func (k *hostKeyStore) askNodes(ctx context.Context, nodes []stmt.Key, slot plan
 }
 
 func (k *hostKeyStore) askNode(ctx context.Context, node stmt.Key, slot plan.Slot) (a hostKeyAnswer, err error) {
-	doc, err := crdt.ParseDocID(slot.Instance)
+	doc, err := appspec.ParseDocID(slot.Instance)
 	if err != nil {
 		return a, err
 	}

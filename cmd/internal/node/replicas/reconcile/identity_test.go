@@ -16,7 +16,7 @@ import (
 
 	"golang.org/x/crypto/ssh"
 
-	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/fogvm/guestwire"
@@ -81,7 +81,7 @@ func TestAddressAndHostKeyFollowAReplica(t *testing.T) {
 			t.Fatalf("after %s the replica has %+v, want %+v", after, got, want)
 		}
 	}
-	s.set(host, func(spec *crdt.Spec) { spec.Pack = l.add("web2", store.RunConfig{}) })
+	s.set(host, func(spec *appspec.Spec) { spec.Pack = l.add("web2", store.RunConfig{}) })
 	within(t, time.Minute, "the release has arrived", func() error {
 		if spec, _ := s.live().state.View().Instance(s.id); spec.Pack != l.add("web2", store.RunConfig{}) {
 			return fmt.Errorf("the pack is %s", spec.Pack)
@@ -145,7 +145,7 @@ func TestSecondSlotKeepsItsIdentity(t *testing.T) {
 		t.Fatalf("after a drain the replica has %+v, want %+v", got, want)
 	}
 
-	s.set(zeroHost, func(spec *crdt.Spec) { spec.Replicas = 1 })
+	s.set(zeroHost, func(spec *appspec.Spec) { spec.Replicas = 1 })
 	within(t, time.Minute, "every node has saved the address of the vacant slot", func() error {
 		for _, m := range s.machines {
 			if b, err := os.ReadFile(m.rec.path("homes.json")); !bytes.Contains(b, []byte(want.address)) {
@@ -156,7 +156,7 @@ func TestSecondSlotKeepsItsIdentity(t *testing.T) {
 	})
 	next.kill()
 	next.start()
-	s.set(zeroHost, func(spec *crdt.Spec) { spec.Replicas = 2 })
+	s.set(zeroHost, func(spec *appspec.Spec) { spec.Replicas = 2 })
 	within(t, time.Minute, "two replicas", func() error { _, err := s.ready(s.live(), 2); return err })
 	if got, _ := s.await(1, nil); got != want {
 		t.Errorf("after scaling down and up the replica has %+v, want %+v", got, want)

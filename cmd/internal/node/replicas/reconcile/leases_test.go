@@ -13,6 +13,7 @@ import (
 	"time"
 
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/authors"
 	"github.com/formthefog/formation/crdt/lease"
 	"github.com/formthefog/formation/crdt/place/plan"
@@ -32,7 +33,7 @@ type contractRig struct {
 	ms []*machine
 }
 
-func newFence(t *testing.T) *contractRig { return newContract(t, crdt.PartitionFence, 2) }
+func newFence(t *testing.T) *contractRig { return newContract(t, appspec.PartitionFence, 2) }
 
 // newContract is newFence for any contract.
 func newContract(t *testing.T, contract string, replicas int) *contractRig {
@@ -42,8 +43,8 @@ func newContract(t *testing.T, contract string, replicas int) *contractRig {
 	f := &contractRig{ms: []*machine{newMachine(t, h, l, 1), newMachine(t, h, l, 2), newMachine(t, h, l, 3)}}
 	a, err := authors.New(keyOf(200), network, nil)
 	must(t, err)
-	s := crdt.Spec{
-		Name: "web", Pack: pack, Replicas: replicas, Phase: crdt.PhaseRunning, VCPU: 1, MemoryBytes: 256 << 20, DiskBytes: 1 << 30,
+	s := appspec.Spec{
+		Name: "web", Pack: pack, Replicas: replicas, Phase: appspec.PhaseRunning, VCPU: 1, MemoryBytes: 256 << 20, DiskBytes: 1 << 30,
 		Partition: contract,
 	}
 	for _, m := range f.ms {
@@ -53,7 +54,7 @@ func newContract(t *testing.T, contract string, replicas int) *contractRig {
 	must(t, err)
 	f.owner = &owner{t, a, id}
 	f.submit(f.ms[0], raws)
-	if contract == crdt.PartitionFence {
+	if contract == appspec.PartitionFence {
 		f.watch()
 	}
 	return f
@@ -236,14 +237,14 @@ func TestFenceWithoutMajority(t *testing.T) {
 	if s := holder.leases.Stats(); s.Held != 0 || s.Paused != 1 || s.RenewalsFailed == 0 {
 		t.Errorf("the paused node's lease stats are %+v, want 0 held, 1 paused and failed renewals", s)
 	}
-	f.set(holder, func(s *crdt.Spec) { s.Voters = []stmt.Key{holder.key} })
+	f.set(holder, func(s *appspec.Spec) { s.Voters = []stmt.Key{holder.key} })
 	f.serves("the replica runs with the new voters", nil)
 }
 
 // The node that is cut off stops its replica and keeps the disk, and the others start one. The
 // surplus ends when it returns.
 func TestStopMinority(t *testing.T) {
-	f := newContract(t, crdt.PartitionStopMinority, 1)
+	f := newContract(t, appspec.PartitionStopMinority, 1)
 	first := f.serves("the replica runs", nil)
 	first.end.setCut(true)
 	within(t, 60*time.Second, "the minority stops", func() error {
@@ -287,7 +288,7 @@ func TestHostileHolders(t *testing.T) {
 	}
 	voter, thief := others[0], others[1]
 	spec, _ := voter.state.View().Instance(f.id)
-	doc, err := crdt.ParseDocID(f.id)
+	doc, err := appspec.ParseDocID(f.id)
 	must(t, err)
 	good := leaseRequest{Instance: doc, Set: lease.SetOf(spec.Term, spec.Voters), Nonce: 7}
 	with := func(f func(*leaseRequest)) leaseRequest { r := good; f(&r); return r }
@@ -335,7 +336,7 @@ func TestLeaseIsOfOneMachine(t *testing.T) {
 		voter = f.ms[1]
 	}
 	spec, _ := voter.state.View().Instance(f.id)
-	doc, err := crdt.ParseDocID(f.id)
+	doc, err := appspec.ParseDocID(f.id)
 	must(t, err)
 	ask := func(run uint64) (a leaseAnswer) {
 		t.Helper()
@@ -399,10 +400,10 @@ func TestLeaseFrames(t *testing.T) {
 		name  string
 		frame any
 	}{
-		{"request", leaseRequest{Instance: crdt.DocID{1, 2, 3}, Set: set, Nonce: 258}},
-		{"request of who holds a lease", leaseRequest{Instance: crdt.DocID{1, 2, 3}, Set: set, Nonce: 259, Held: true}},
-		{"request that names the machine", leaseRequest{Instance: crdt.DocID{1, 2, 3}, Set: set, Nonce: 260, Run: 1 << 40}},
-		{"release", leaseRequest{Instance: crdt.DocID{1, 2, 3}, Set: set, Nonce: 259, Release: true}},
+		{"request", leaseRequest{Instance: appspec.DocID{1, 2, 3}, Set: set, Nonce: 258}},
+		{"request of who holds a lease", leaseRequest{Instance: appspec.DocID{1, 2, 3}, Set: set, Nonce: 259, Held: true}},
+		{"request that names the machine", leaseRequest{Instance: appspec.DocID{1, 2, 3}, Set: set, Nonce: 260, Run: 1 << 40}},
+		{"release", leaseRequest{Instance: appspec.DocID{1, 2, 3}, Set: set, Nonce: 259, Release: true}},
 		{"granted", leaseAnswer{Granted: true}},
 		{"busy", leaseAnswer{Busy: true, Reason: "another node may still hold the lease"}},
 		{"later", leaseAnswer{Later: true, Reason: "a later claim on the slot is known"}},
@@ -440,11 +441,11 @@ func FuzzLeaseFrame(f *testing.F) {
 // stop-minority as soon as it finds their voters dead, and leaves other VMs alone. Its claims
 // change only when it plans again.
 func TestStopMinorityWhileNothingIsDecided(t *testing.T) {
-	f := newContract(t, crdt.PartitionStopMinority, 1)
+	f := newContract(t, appspec.PartitionStopMinority, 1)
 	holder := f.serves("the replica runs", nil)
 	holder.deciding(true)
 	pack := holder.lib.add("keeps", store.RunConfig{})
-	id, raws, err := f.a.Create(crdt.Spec{Name: "keeps", Pack: pack, Replicas: 3, VCPU: 1, MemoryBytes: 256 << 20, DiskBytes: 1 << 30})
+	id, raws, err := f.a.Create(appspec.Spec{Name: "keeps", Pack: pack, Replicas: 3, VCPU: 1, MemoryBytes: 256 << 20, DiskBytes: 1 << 30})
 	must(t, err)
 	f.submit(holder, raws)
 	keeps := &owner{t, f.a, id}

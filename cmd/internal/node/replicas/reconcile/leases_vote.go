@@ -15,7 +15,7 @@ import (
 
 	"github.com/libp2p/go-libp2p/core/peer"
 
-	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/lease"
 	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/crdt/stmt"
@@ -35,12 +35,12 @@ const leaseTimeout = 5 * time.Second
 
 // leaseRequest is plan.Question on the wire.
 type leaseRequest struct {
-	Instance crdt.DocID  `cbor:"inst"`
-	Set      lease.SetID `cbor:"set"`
-	Nonce    uint64      `cbor:"nonce"`
-	Held     bool        `cbor:"held,omitempty"`
-	Release  bool        `cbor:"release,omitempty"`
-	Run      uint64      `cbor:"run,omitempty"`
+	Instance appspec.DocID `cbor:"inst"`
+	Set      lease.SetID   `cbor:"set"`
+	Nonce    uint64        `cbor:"nonce"`
+	Held     bool          `cbor:"held,omitempty"`
+	Release  bool          `cbor:"release,omitempty"`
+	Run      uint64        `cbor:"run,omitempty"`
 }
 
 type leaseAnswer struct {
@@ -54,7 +54,7 @@ type leaseAnswer struct {
 const maxReason = 200
 
 func (l *Leases) askVoter(ctx context.Context, a lease.Ask) (lease.Answer, error) {
-	doc, err := crdt.ParseDocID(a.Instance)
+	doc, err := appspec.ParseDocID(a.Instance)
 	if err != nil {
 		return lease.Answer{}, err
 	}

@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/internal/wakeup"
@@ -57,7 +58,7 @@ func (r *Reconciler) runningCopies() []crdt.Claim {
 	w := r.WorldOf(r.cfg.View())
 	return slices.DeleteFunc(slices.Clone(w.Own(r.cfg.Self)), func(c crdt.Claim) bool {
 		s := findSpec(w, c.Instance)
-		return s == nil || !s.HasCopies() || s.Phase == crdt.PhaseStopped || c.Slot >= s.Replicas
+		return s == nil || !s.HasCopies() || s.Phase == appspec.PhaseStopped || c.Slot >= s.Replicas
 	})
 }
 

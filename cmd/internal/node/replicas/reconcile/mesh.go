@@ -5,6 +5,7 @@ import (
 	"slices"
 
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/crdt/reach"
 	"github.com/formthefog/formation/crdt/stmt"
@@ -26,7 +27,7 @@ type GuestMesh struct {
 }
 
 // guestMeshConfig returns the mesh configuration for a guest of s, or nil if it joins none.
-func (m *GuestMesh) guestMeshConfig(s *crdt.Spec, self stmt.Key) *guestwire.MeshConfig {
+func (m *GuestMesh) guestMeshConfig(s *appspec.Spec, self stmt.Key) *guestwire.MeshConfig {
 	if m == nil || s.EnforcedFence().Isolated {
 		return nil
 	}

@@ -6,6 +6,7 @@ import (
 	"slices"
 
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/internal/jsonfile"
 	"github.com/formthefog/formation/internal/lists"
@@ -124,8 +125,8 @@ func homeOf(c crdt.Claim) crdt.Home {
 }
 
 // findSpec returns nil for an unknown instance.
-func findSpec(w plan.World, id string) *crdt.Spec {
-	i, ok := slices.BinarySearchFunc(w.Instances, id, func(s crdt.Spec, id string) int { return cmp.Compare(s.ID, id) })
+func findSpec(w plan.World, id string) *appspec.Spec {
+	i, ok := slices.BinarySearchFunc(w.Instances, id, func(s appspec.Spec, id string) int { return cmp.Compare(s.ID, id) })
 	if !ok {
 		return nil
 	}

@@ -6,6 +6,7 @@ import (
 	"testing"
 
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/crdt/reach"
 	"github.com/formthefog/formation/crdt/stmt"
@@ -66,10 +67,10 @@ func TestAddressesOfGuests(t *testing.T) {
 		{"another guest claims an address it may not have", "", []crdt.Claim{{Node: other, Instance: "zzz", Slot: 7, Address: first}}, nil, early, first},
 		{"a node claims an address it may not have", "", nil, []crdt.Node{{Key: other, Address4: netip.MustParseAddr(first)}}, early, first},
 	} {
-		w := plan.World{Claims: map[string][]crdt.Claim{}, Nodes: tt.nodes, MayRun: func(*crdt.Spec, stmt.Key) bool { return true }}
+		w := plan.World{Claims: map[string][]crdt.Claim{}, Nodes: tt.nodes, MayRun: func(*appspec.Spec, stmt.Key) bool { return true }}
 		for _, c := range tt.others {
 			w.Claims[c.Instance] = append(w.Claims[c.Instance], c)
-			w.Instances = append(w.Instances, crdt.Spec{ID: c.Instance, Owner: c.Owner, Replicas: 8})
+			w.Instances = append(w.Instances, appspec.Spec{ID: c.Instance, Owner: c.Owner, Replicas: 8})
 		}
 		claims := []crdt.Claim{
 			{Node: self, Instance: "app", MeshKey: "key", Address: tt.has},

@@ -6,6 +6,7 @@ import (
 	"strings"
 
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/fogvm/vmhost"
@@ -42,7 +43,7 @@ func (r *Reconciler) renameOutdatedDisks(w plan.World) {
 
 // outdatesDisk reports whether c shows that another node has run the replica with a disk that stands
 // in for d. current is true if c tells what its node does now.
-func outdatesDisk(c crdt.Claim, current bool, self stmt.Key, s *crdt.Spec, d vmhost.AsideDisk) bool {
+func outdatesDisk(c crdt.Claim, current bool, self stmt.Key, s *appspec.Spec, d vmhost.AsideDisk) bool {
 	if c.Node == self || c.Pack != s.Pack || d.Incarnation != plan.Incarnation(s, s.Pack) {
 		return false
 	}

@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/fogvm/vmhost"
@@ -59,24 +60,24 @@ func TestTakeoverDoesNotReuseAnOutdatedDisk(t *testing.T) {
 		return name
 	}
 	runsWith("precious", "the first start")
-	o.set(first, func(s *crdt.Spec) { s.Replicas = 0 })
+	o.set(first, func(s *appspec.Spec) { s.Replicas = 0 })
 	setAside("")
-	o.set(first, func(s *crdt.Spec) { s.Replicas = 1 })
+	o.set(first, func(s *appspec.Spec) { s.Replicas = 1 })
 	runsWith("precious", "the replica, which nobody has run meanwhile, gets its disk")
 
 	other := newMachine(t, h, l, 2)
-	o.set(first, func(s *crdt.Spec) { s.Operators = []stmt.Key{other.key} })
+	o.set(first, func(s *appspec.Spec) { s.Operators = []stmt.Key{other.key} })
 	name := setAside("old-")
 	other.kill()
-	o.set(first, func(s *crdt.Spec) { s.Operators = nil })
+	o.set(first, func(s *appspec.Spec) { s.Operators = nil })
 	runsWith("", "the takeover starts with an empty disk")
-	o.set(first, func(s *crdt.Spec) { s.NameDisk(name) })
+	o.set(first, func(s *appspec.Spec) { s.NameDisk(name) })
 	runsWith("precious", "the owner gets the outdated disk")
 }
 
 func TestWhichClaimsOutdateADisk(t *testing.T) {
 	self, other := stmt.Key{1}, stmt.Key{2}
-	s := &crdt.Spec{Pack: "p", Replicas: 1}
+	s := &appspec.Spec{Pack: "p", Replicas: 1}
 	s.NameDisk("now")
 	disk := vmhost.AsideDisk{Incarnation: "now", Since: time.Unix(100, 0)}
 	ran := func(at int64, phase crdt.ClaimPhase) crdt.Claim {

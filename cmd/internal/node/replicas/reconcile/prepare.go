@@ -4,7 +4,7 @@ import (
 	"context"
 	"slices"
 
-	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/fogvm/vmhost"
 )
@@ -40,7 +40,7 @@ func (r *Reconciler) prepareSpares(ctx context.Context, w plan.World, spare []st
 		}
 		// No node takes over a replica with volumes that have no copies.
 		expected[key] = vm
-		if (vm.VolumeBytes == 0 || vm.Copied) && s.Phase != crdt.PhaseStopped {
+		if (vm.VolumeBytes == 0 || vm.Copied) && s.Phase != appspec.PhaseStopped {
 			vms = append(vms, vm)
 		}
 	}

@@ -6,7 +6,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/fogvm/vmhost"
 	"github.com/formthefog/formation/store"
 )
@@ -30,8 +30,8 @@ func TestSpareNodePreparesItsVM(t *testing.T) {
 		expected = (*vms)[0]
 		return expected.Validate()
 	})
-	for count, phase := range []crdt.Phase{crdt.PhaseStopped, crdt.PhaseRunning} {
-		o.set(ms[0], func(s *crdt.Spec) { s.Phase = phase })
+	for count, phase := range []appspec.Phase{appspec.PhaseStopped, appspec.PhaseRunning} {
+		o.set(ms[0], func(s *appspec.Spec) { s.Phase = phase })
 		within(t, 20*time.Second, "the spare node prepares a VM only for a running instance", func() error {
 			if vms := *ms[1].counted.expected.Load(); len(vms) != count {
 				return fmt.Errorf("%s: it expects %v", phase, vms)

@@ -36,6 +36,7 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/fogvm/vmhost"
@@ -207,7 +208,7 @@ func (r *Reconciler) isLeftoverClaim(v *crdt.View, c crdt.Claim, vms func() map[
 
 // Explain tells why the replicas of an instance are where they are, and what this node will do
 // next.
-func (r *Reconciler) Explain(v *crdt.View, s *crdt.Spec) plan.Explanation {
+func (r *Reconciler) Explain(v *crdt.View, s *appspec.Spec) plan.Explanation {
 	w := r.WorldOf(v)
 	r.mu.Lock()
 	timers := r.lastTimers

@@ -18,6 +18,7 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/authors"
 	"github.com/formthefog/formation/crdt/live"
 	"github.com/formthefog/formation/crdt/place/plan"
@@ -136,7 +137,7 @@ func (m *machine) start() {
 		VMs: countedVMs{m.counted}, Liveness: countedLiveness{m.counted}, Vault: m.vault, Leases: m.leases, GuestMesh: m.mesh, Streams: m.end, StartsBeside: m.mesh != nil,
 		SetDeletedFunc: m.vms.SetDeletedFunc, AsideDisks: m.vms.AsideDisks, SetStandbyVMs: countedVMs{m.counted}.SetStandbyVMs,
 		RenameOutdatedDisks: m.vms.RenameOutdatedDisks, Copies: m.copier, CutStopShort: m.vms.CutStopShort,
-		Accepts: func(stmt.Key) bool { return !m.rejects.Load() }, Refuses: func(*crdt.Spec) (string, bool) { return "", m.refuses.Load() },
+		Accepts: func(stmt.Key) bool { return !m.rejects.Load() }, Refuses: func(*appspec.Spec) (string, bool) { return "", m.refuses.Load() },
 		Dir: filepath.Join(m.dir, "reconcile"), Addrs: func() []string { return nil }, TakeoverDelay: 300 * time.Millisecond,
 		Node: crdt.Node{Total: crdt.Resources{CPUs: 4, Memory: 8 << 30, Disk: 100 << 30}},
 	})
@@ -208,8 +209,8 @@ func ship(t *testing.T, m *machine, pack string, replicas int) *owner {
 	t.Helper()
 	a, err := authors.New(keyOf(200), network, nil)
 	must(t, err)
-	id, raws, err := a.Create(crdt.Spec{
-		Name: "web", Pack: pack, Replicas: replicas, Phase: crdt.PhaseRunning, VCPU: 1, MemoryBytes: 256 << 20, DiskBytes: 1 << 30,
+	id, raws, err := a.Create(appspec.Spec{
+		Name: "web", Pack: pack, Replicas: replicas, Phase: appspec.PhaseRunning, VCPU: 1, MemoryBytes: 256 << 20, DiskBytes: 1 << 30,
 	})
 	must(t, err)
 	o := &owner{t, a, id}
@@ -224,7 +225,7 @@ func (o *owner) submit(m *machine, raws [][]byte) {
 	}
 }
 
-func (o *owner) set(m *machine, f func(*crdt.Spec)) {
+func (o *owner) set(m *machine, f func(*appspec.Spec)) {
 	o.t.Helper()
 	raws, err := o.a.Set(o.id, f)
 	must(o.t, err)
@@ -298,7 +299,7 @@ func TestLifeOfAnInstance(t *testing.T) {
 		return err
 	})
 
-	o.set(witness, func(s *crdt.Spec) { s.Pack = p2 })
+	o.set(witness, func(s *appspec.Spec) { s.Pack = p2 })
 	within(t, 20*time.Second, "the update", func() error {
 		if _, err := o.ready(witness, 2); err != nil {
 			return err
@@ -311,7 +312,7 @@ func TestLifeOfAnInstance(t *testing.T) {
 		return nil
 	})
 
-	o.set(witness, func(s *crdt.Spec) { s.Replicas = 3 })
+	o.set(witness, func(s *appspec.Spec) { s.Replicas = 3 })
 	held = o.waitReady(witness, 3)
 	drained := all[held[2]]
 	must(t, drained.rec.SetDraining(true))
@@ -513,7 +514,7 @@ func TestDefine(t *testing.T) {
 		Health: &store.Health{Kind: "http", Port: 8080, Path: "/healthz", Interval: 1500, Timeout: 500, Retries: 4}, Restart: "on-failure",
 	})
 	s.here[pack] = true
-	spec := &crdt.Spec{
+	spec := &appspec.Spec{
 		ID: "abc", Name: "web", VCPU: 2, MemoryBytes: 2 << 30, DiskBytes: 10 << 30, Env: map[string]string{"PORT": "81", "B": "c"},
 		SSHKeys: []string{"ssh-ed25519 OWNER"}, Expose: []string{"8080/tcp", "9090", "bad"},
 	}

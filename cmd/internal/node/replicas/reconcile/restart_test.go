@@ -8,7 +8,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/store"
@@ -22,7 +22,7 @@ func TestReplicaIsNotReportedRunningAfterPowerCut(t *testing.T) {
 			h, l := newHub(), newLibrary()
 			host, other := newMachine(t, h, l, 1), newMachine(t, h, l, 2)
 			web := ship(t, other, l.add("one", store.RunConfig{}), 1)
-			web.set(other, func(s *crdt.Spec) { s.Operators = []stmt.Key{host.key} })
+			web.set(other, func(s *appspec.Spec) { s.Operators = []stmt.Key{host.key} })
 			web.waitReady(other, 1)
 			host.kill()
 			within(t, 20*time.Second, "the other node sees the host as dead", func() error {

@@ -16,6 +16,7 @@ import (
 	"golang.org/x/sync/semaphore"
 
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/crdt/seal"
 	"github.com/formthefog/formation/crdt/stmt"
@@ -120,16 +121,16 @@ func (v *SecretStore) Want(view *crdt.View, w plan.World, instances []string) ma
 	for _, id := range instances {
 		v.known[id] = nodeSecrets(view, id)
 		spec, _ := view.Instance(id)
-		var former []crdt.FormerSecret
+		var former []appspec.FormerSecret
 		if len(spec.Fallback.Secrets) > 0 && w.MayUndo(&spec) && !spec.IsConfidential() {
 			former = spec.Fallback.Secrets
 		}
 		v.keepFormer(id, former)
 		names := v.decryptSecrets(id)
-		lacksCurrent := slices.ContainsFunc(names, func(n string) bool { return n != crdt.BackupsSecret })
+		lacksCurrent := slices.ContainsFunc(names, func(n string) bool { return n != appspec.BackupsSecret })
 		if !lacksCurrent {
 			names = append(names, v.missingFormer(id)...)
-			names = names[:min(len(names), crdt.MaxSecrets)]
+			names = names[:min(len(names), appspec.MaxSecrets)]
 		}
 		if len(names) == 0 {
 			delete(v.fetches, id)

@@ -4,6 +4,7 @@ import (
 	"slices"
 
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/fogvm/guestwire"
@@ -11,18 +12,20 @@ import (
 
 // crdt.BackupsSecret travels like every secret, but no guest receives it, and no replica waits for it.
 
-func isForGuest(s crdt.Secret) bool { return s.Name != crdt.BackupsSecret }
+func isForGuest(s crdt.Secret) bool { return s.Name != appspec.BackupsSecret }
 
 func hasGuestSecrets(list []crdt.Secret) bool { return slices.ContainsFunc(list, isForGuest) }
 
 // mayReceive is false for a node that is too old to keep the secret from its guests.
 func mayReceive(view *crdt.View, node stmt.Key, secret string) bool {
 	n, _ := view.Node(node)
-	return secret != crdt.BackupsSecret || n.Labels[plan.BackupsLabel] == plan.BackupsMade
+	return secret != appspec.BackupsSecret || n.Labels[plan.BackupsLabel] == plan.BackupsMade
 }
 
 // BackupsSecret returns the current value of an instance's crdt.BackupsSecret, or nil if this node lacks it.
-func (v *SecretStore) BackupsSecret(id string) []byte { return v.CurrentValue(id, crdt.BackupsSecret) }
+func (v *SecretStore) BackupsSecret(id string) []byte {
+	return v.CurrentValue(id, appspec.BackupsSecret)
+}
 
 // CurrentValue returns the value that the owner has signed last for a secret, or nil if this node lacks it.
 func (v *SecretStore) CurrentValue(id, name string) []byte {

@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/seal"
 	"github.com/formthefog/formation/fogvm/guestwire"
 )
@@ -29,11 +30,11 @@ type replacedValue struct {
 
 // formerValues are the replaced values of one instance's secrets.
 type formerValues struct {
-	wanted []crdt.FormerSecret
+	wanted []appspec.FormerSecret
 	bySum  map[[32]byte]replacedValue
 }
 
-func (f formerValues) frameOf(s crdt.FormerSecret) seal.Frame {
+func (f formerValues) frameOf(s appspec.FormerSecret) seal.Frame {
 	if len(s.Sum) == 0 {
 		return nil
 	}
@@ -42,20 +43,20 @@ func (f formerValues) frameOf(s crdt.FormerSecret) seal.Frame {
 
 // keepFormer keeps the values that v.known has just replaced, and forgets those that are not wanted.
 // The caller holds mu.
-func (v *SecretStore) keepFormer(id string, wanted []crdt.FormerSecret) {
+func (v *SecretStore) keepFormer(id string, wanted []appspec.FormerSecret) {
 	now, before := v.cfg.Now(), v.former[id]
 	f := formerValues{wanted, before.bySum}
 	if f.bySum == nil {
 		f.bySum = map[[32]byte]replacedValue{}
 	}
-	changed := !slices.EqualFunc(wanted, before.wanted, func(a, b crdt.FormerSecret) bool { return bytes.Equal(a.Sum, b.Sum) })
+	changed := !slices.EqualFunc(wanted, before.wanted, func(a, b appspec.FormerSecret) bool { return bytes.Equal(a.Sum, b.Sum) })
 	for name, frame := range v.values[id] { // a fallback could name the backups' credentials as any secret
-		if sum := frame.Sum(); name != crdt.BackupsSecret && !slices.ContainsFunc(v.known[id], func(c crdt.Secret) bool { return c.Sum == sum }) {
+		if sum := frame.Sum(); name != appspec.BackupsSecret && !slices.ContainsFunc(v.known[id], func(c crdt.Secret) bool { return c.Sum == sum }) {
 			f.bySum[sum] = replacedValue{frame, now}
 		}
 	}
 	for sum, value := range f.bySum {
-		if now-value.at > replacedGrace && !slices.ContainsFunc(wanted, func(s crdt.FormerSecret) bool { return bytes.Equal(s.Sum, sum[:]) }) {
+		if now-value.at > replacedGrace && !slices.ContainsFunc(wanted, func(s appspec.FormerSecret) bool { return bytes.Equal(s.Sum, sum[:]) }) {
 			delete(f.bySum, sum)
 		}
 	}
@@ -124,7 +125,7 @@ func (v *SecretStore) formerSecrets(id string) (out []guestwire.Secret, await bo
 	}
 	out = slices.Clone(current)
 	for _, s := range f.wanted {
-		if s.Name == crdt.BackupsSecret { // a delegate can write a fallback
+		if s.Name == appspec.BackupsSecret { // a delegate can write a fallback
 			continue
 		}
 		out = slices.DeleteFunc(out, func(o guestwire.Secret) bool { return o.Name == s.Name })

@@ -13,6 +13,7 @@ import (
 	"golang.org/x/time/rate"
 
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/seal"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/internal/lists"
@@ -39,8 +40,8 @@ const (
 )
 
 type secretRequest struct {
-	Instance crdt.DocID `cbor:"i"`
-	Names    []string   `cbor:"n"`
+	Instance appspec.DocID `cbor:"i"`
+	Names    []string      `cbor:"n"`
 }
 
 // secretAnswer is one value, the end of the list, or a refusal with its reason.
@@ -59,7 +60,7 @@ var (
 
 // askNode asks one node for secrets. It returns the frames that arrived, even with an error.
 func (v *SecretStore) askNode(ctx context.Context, node stmt.Key, instance string, names []string) (map[string][]byte, error) {
-	doc, err := crdt.ParseDocID(instance)
+	doc, err := appspec.ParseDocID(instance)
 	if err != nil {
 		return nil, err
 	}
@@ -123,7 +124,7 @@ func (v *SecretStore) answerRequest(from peer.ID, c net.Conn) error {
 	if err := readMessage(c, maxSecretRequest, &req); err != nil {
 		return refuse(refusalMalformed, err)
 	}
-	if len(req.Names) == 0 || len(req.Names) > crdt.MaxSecrets {
+	if len(req.Names) == 0 || len(req.Names) > appspec.MaxSecrets {
 		return refuse(refusalMalformed, fmt.Errorf("%d names", len(req.Names)))
 	}
 	id := req.Instance.String()

@@ -16,6 +16,7 @@ import (
 	"github.com/libp2p/go-libp2p/core/peer"
 
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/crdt/seal"
 	"github.com/formthefog/formation/crdt/stmt"
@@ -256,8 +257,8 @@ func TestSecretsAreRefused(t *testing.T) {
 	}
 	runs.forged.Store(nil)
 	ask("without names", o.id)
-	ask("with many names", o.id, slices.Repeat([]string{"DB"}, crdt.MaxSecrets+1)...)
-	ask("of an unknown instance", crdt.DocID{1}.String(), "DB")
+	ask("with many names", o.id, slices.Repeat([]string{"DB"}, appspec.MaxSecrets+1)...)
+	ask("of an unknown instance", appspec.DocID{1}.String(), "DB")
 	f, ok := runs.vault.currentValue(o.id, "DB")
 	box := runs.state.View().Secrets(o.id)[0]
 	if _, err := seal.Open(keyOf(other.n), box.Box, box.Sum); !ok || string(f.Value()) != hunter || !errors.Is(err, seal.ErrNotForUs) {
@@ -334,7 +335,7 @@ func TestHostileAnswers(t *testing.T) {
 				_ = tc.say(c) // the vault may have hung up
 			}
 		}}})
-		id := crdt.DocID{7}.String()
+		id := appspec.DocID{7}.String()
 		v.known[id] = []crdt.Secret{{Name: "DB", Sum: good.Sum()}}
 		v.values[id] = map[string]seal.Frame{}
 		q := &secretFetch{}
@@ -354,7 +355,7 @@ func cut(c net.Conn) error {
 // For any request, the answer ends and contains no value.
 func FuzzSecretQuestion(f *testing.F) {
 	var b bytes.Buffer
-	if err := writeMessage(&b, secretRequest{crdt.DocID{7}, []string{"DB"}}); err != nil {
+	if err := writeMessage(&b, secretRequest{appspec.DocID{7}, []string{"DB"}}); err != nil {
 		f.Fatal(err)
 	}
 	f.Add(b.Bytes())
@@ -364,8 +365,8 @@ func FuzzSecretQuestion(f *testing.F) {
 		v := NewSecretStore(SecretStoreConfig{
 			Key: keyOf(1), View: func() *crdt.View { return view }, World: func() plan.World { return plan.World{} }, Now: func() time.Duration { return 0 },
 		})
-		v.known[crdt.DocID{7}.String()] = []crdt.Secret{{Name: "DB"}}
-		v.values[crdt.DocID{7}.String()] = map[string]seal.Frame{"DB": append(make(seal.Frame, 32), hunter...)}
+		v.known[appspec.DocID{7}.String()] = []crdt.Secret{{Name: "DB"}}
+		v.values[appspec.DocID{7}.String()] = map[string]seal.Frame{"DB": append(make(seal.Frame, 32), hunter...)}
 		c := &question{in: bytes.NewReader(asked)}
 		_ = v.answerRequest(PeerOf(stmt.KeyOf(keyOf(2))), c)
 		if bytes.Contains(c.out.Bytes(), []byte(hunter)) {

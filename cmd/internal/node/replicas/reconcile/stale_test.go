@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/authors"
 	"github.com/formthefog/formation/crdt/statesync"
 	"github.com/formthefog/formation/store"
@@ -74,7 +75,7 @@ func TestRestoredNodeTakesNoSlots(t *testing.T) {
 	must(t, err)
 	for n := range instances {
 		name := fmt.Sprint("app-", n)
-		_, raws, err := a.Create(crdt.Spec{Name: name, Pack: l.add(name, store.RunConfig{}), Replicas: 1, VCPU: 1, MemoryBytes: 256 << 20, DiskBytes: 1 << 30})
+		_, raws, err := a.Create(appspec.Spec{Name: name, Pack: l.add(name, store.RunConfig{}), Replicas: 1, VCPU: 1, MemoryBytes: 256 << 20, DiskBytes: 1 << 30})
 		must(t, err)
 		if _, err := disk.Submit(context.Background(), raws...); err != nil {
 			t.Fatal(err)

@@ -3,7 +3,7 @@ package reconcile
 import (
 	"testing"
 
-	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/fogvm/guestwire"
 	"github.com/formthefog/formation/fogvm/guestwire/guestconfig"
@@ -14,14 +14,14 @@ import (
 func TestTaskStartsNothingAndKeepsNothing(t *testing.T) {
 	root := &store.Root{Run: store.RunConfig{Init: guestwire.InitSystemd, Entrypoint: []string{"serve"}, Expose: []store.Port{{Port: 80}},
 		Health: &store.Health{}, Settings: run.Settings{User: "app", Project: "shop", Volumes: []run.Volume{{Path: "/data"}}}}}
-	s := &crdt.Spec{ID: "id", Env: map[string]string{guestwire.TaskVariable: guestwire.Task{ID: "one", Source: "web"}.String()}}
+	s := &appspec.Spec{ID: "id", Env: map[string]string{guestwire.TaskVariable: guestwire.Task{ID: "one", Source: "web"}.String()}}
 	g := guestconfig.Of(s, root, 0)
 	task := g.Task
 	if len(g.Entrypoint)+len(g.Expose)+len(g.Volumes) > 0 || g.Health != nil || g.Init != guestwire.InitAgent ||
 		g.EntrypointUser != "app" || g.Project != "shop" || task.ID != "one" || len(task.Folders) != 1 || len(root.Run.Volumes) != 1 {
 		t.Errorf("guest %+v, task %+v, pack %+v", g, task, root.Run)
 	}
-	w, vm := plan.World{Instances: []crdt.Spec{*s}}, plan.VMID(s.ID, 0)
+	w, vm := plan.World{Instances: []appspec.Spec{*s}}, plan.VMID(s.ID, 0)
 	if isTaskVM(w, vm, s.Owner.String()) {
 		t.Error("isTaskVM is true without the task label, so the disks would be discarded")
 	}

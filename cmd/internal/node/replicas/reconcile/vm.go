@@ -18,6 +18,7 @@ import (
 
 	"github.com/formthefog/formation/cmd/internal/protocol/sitepass"
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/place"
 	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/crdt/stmt"
@@ -219,7 +220,7 @@ func isTaskVM(w plan.World, vm, owner string) bool {
 }
 
 // defineReplicaVM is defineVM for a VM of this node. s is the instance's current spec, or nil.
-func (r *Reconciler) defineReplicaVM(ctx context.Context, s *crdt.Spec, v plan.VM) (vmhost.VM, error) {
+func (r *Reconciler) defineReplicaVM(ctx context.Context, s *appspec.Spec, v plan.VM) (vmhost.VM, error) {
 	if v.Previous {
 		previous, _ := s.Previous()
 		s = &previous
@@ -237,7 +238,7 @@ func (r *Reconciler) defineReplicaVM(ctx context.Context, s *crdt.Spec, v plan.V
 }
 
 // completeVM sets the parts of a definition that follow the state without a restart. s may be nil.
-func (r *Reconciler) completeVM(vm *vmDefinition, s *crdt.Spec, v plan.VM) {
+func (r *Reconciler) completeVM(vm *vmDefinition, s *appspec.Spec, v plan.VM) {
 	if s != nil { // an upload waits for no rollout, and also fills a stopped VM
 		vm.Restore, vm.MissingSecrets, vm.Fence = s.Restores[v.Slot.Slot].ID, s.HeldFor, s.EnforcedFence()
 		vm.PrecedesRestore = vm.Restore != "" && (v.Keep || vm.Incarnation != v.Incarnation || vm.Restart != v.Restart)
@@ -279,7 +280,7 @@ type definitionError struct {
 
 // defineVM builds a VM from a spec and its pack. It uses the size that placement counted, and
 // ignores the pack's own.
-func defineVM(ctx context.Context, content Content, cache *rootCache, s *crdt.Spec, v plan.VM) (vmhost.VM, error) {
+func defineVM(ctx context.Context, content Content, cache *rootCache, s *appspec.Spec, v plan.VM) (vmhost.VM, error) {
 	if s == nil {
 		return vmhost.VM{}, fmt.Errorf("instance %s is unknown", v.Instance)
 	}
@@ -316,7 +317,7 @@ func defineVM(ctx context.Context, content Content, cache *rootCache, s *crdt.Sp
 		vm.Sleep.After, vm.Sleep.Paused = s.Sleep.Duration(), s.Paused
 	}
 	// Under the other contracts, another node would take a stopped replica over.
-	vm.MayPowerOff = vm.Guest.Init == guestwire.InitSystemd && len(vm.Guest.Entrypoint) == 0 && cmp.Or(s.Partition, crdt.PartitionKeep) == crdt.PartitionKeep
+	vm.MayPowerOff = vm.Guest.Init == guestwire.InitSystemd && len(vm.Guest.Entrypoint) == 0 && cmp.Or(s.Partition, appspec.PartitionKeep) == appspec.PartitionKeep
 	if vm.Kernel, err = content.Path(base.Kernel); err != nil {
 		return vmhost.VM{}, fmt.Errorf("kernel: %w", err)
 	}
@@ -350,7 +351,7 @@ const keepStopTimeout = 2 * time.Minute
 func setStopTimeout(vm *vmhost.VM, partition string) {
 	own := time.Duration(vm.Guest.StopTimeout) * time.Second
 	switch {
-	case partition != "" && partition != crdt.PartitionKeep:
+	case partition != "" && partition != appspec.PartitionKeep:
 		vm.Guest.StopTimeout = min(vm.Guest.StopTimeout, run.MaxVotedStopTimeout)
 	case own == 0:
 		vm.StopTimeout = keepStopTimeout

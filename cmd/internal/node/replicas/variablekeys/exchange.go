@@ -12,6 +12,7 @@ import (
 	"github.com/libp2p/go-libp2p/core/peer"
 
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/crdt/variable"
@@ -25,8 +26,8 @@ import (
 const Proto = "variables/1"
 
 type request struct {
-	Instance crdt.DocID `cbor:"i"`
-	Values   []stmt.ID  `cbor:"v"` // see variable.Sealed.ID
+	Instance appspec.DocID `cbor:"i"`
+	Values   []stmt.ID     `cbor:"v"` // see variable.Sealed.ID
 }
 
 // answer has a key for each requested value, or zeros. A refusal has no keys.
@@ -61,7 +62,7 @@ type fetch struct {
 }
 
 // update reports whether the search must begin anew.
-func (f *fetch) update(spec *crdt.Spec, isUrgent bool, listSources func() []stmt.Key) bool {
+func (f *fetch) update(spec *appspec.Spec, isUrgent bool, listSources func() []stmt.Key) bool {
 	isNew := f.generation != spec.Generation || isUrgent && f.isDone
 	if f.isUrgent = isUrgent; f.isDone && !isNew {
 		return false
@@ -80,7 +81,7 @@ func (f *fetch) update(spec *crdt.Spec, isUrgent bool, listSources func() []stmt
 func (f *fetch) isHopeful() bool { return len(f.sources) > 0 && f.rounds < roundsBeforeHelp }
 
 // listSources returns the other nodes that may have an instance's keys: its hosts, its standbys, and those with its pack.
-func listSources(w plan.World, spec *crdt.Spec, self stmt.Key) []stmt.Key {
+func listSources(w plan.World, spec *appspec.Spec, self stmt.Key) []stmt.Key {
 	all := append(lists.Map(w.Claims[spec.ID], func(c crdt.Claim) stmt.Key { return c.Node }), w.Standbys(spec)...)
 	for i := range w.Nodes {
 		if slices.Contains(w.Nodes[i].Holds, spec.Pack) {
@@ -208,7 +209,7 @@ func (s *Store) keepKeys(values []variable.Sealed, keys []stmt.ID) {
 }
 
 func (s *Store) askNode(ctx context.Context, node stmt.Key, instance string, values []variable.Sealed) ([]stmt.ID, error) {
-	doc, err := crdt.ParseDocID(instance)
+	doc, err := appspec.ParseDocID(instance)
 	if err != nil {
 		return nil, err
 	}

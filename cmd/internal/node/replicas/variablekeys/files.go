@@ -10,7 +10,7 @@ import (
 	"path/filepath"
 	"slices"
 
-	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/seal"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/crdt/variable"
@@ -27,7 +27,7 @@ func (s *Store) load() error {
 		return fmt.Errorf("list the keys of variables: %w", err)
 	}
 	for _, f := range files {
-		if _, err := crdt.ParseDocID(f.Name()); err != nil {
+		if _, err := appspec.ParseDocID(f.Name()); err != nil {
 			continue
 		}
 		if err := s.loadFile(f.Name()); err != nil {

@@ -24,6 +24,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/protocol/api"
 	"github.com/formthefog/formation/cmd/internal/protocol/jobspec"
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/crdt/variable"
@@ -88,7 +89,7 @@ func Open(c Config) (*Store, error) {
 // Put keeps keys that an owner sends ahead of a spec, and returns when they are on the disk.
 func (s *Store) Put(owner stmt.Key, list []api.VariableKey) error {
 	for _, k := range list {
-		if _, err := crdt.ParseDocID(k.Instance); err != nil || k.Instance != list[0].Instance {
+		if _, err := appspec.ParseDocID(k.Instance); err != nil || k.Instance != list[0].Instance {
 			return api.Problemf(api.ExitUsage, "the keys must be those of one instance, named by its ID")
 		}
 		if _, err := k.Open(k.Key); err != nil {
@@ -152,7 +153,7 @@ func (s *Store) OpenValue(v variable.Sealed) (string, error) {
 }
 
 // listStartable returns the sealed values of an instance's release and of its fallback. No node opens those of a confidential one.
-func listStartable(spec *crdt.Spec) (current, previous []variable.Sealed) {
+func listStartable(spec *appspec.Spec) (current, previous []variable.Sealed) {
 	if spec.IsConfidential() {
 		return nil, nil
 	}
@@ -160,12 +161,12 @@ func listStartable(spec *crdt.Spec) (current, previous []variable.Sealed) {
 }
 
 // listCommands returns those of its jobs. A VM starts without them.
-func listCommands(spec *crdt.Spec) []variable.Sealed {
+func listCommands(spec *appspec.Spec) []variable.Sealed {
 	return append(jobspec.ListSealed(spec.ID, spec.Jobs), jobspec.ListSealed(spec.ID, spec.Fallback.Jobs)...)
 }
 
 // listNeeded returns all of these, and those of the recorded releases, to which a limited key may return.
-func listNeeded(v *crdt.View, spec *crdt.Spec) []variable.Sealed {
+func listNeeded(v *crdt.View, spec *appspec.Spec) []variable.Sealed {
 	current, previous := listStartable(spec)
 	all := slices.Concat(current, previous, listCommands(spec))
 	if !spec.IsConfidential() {

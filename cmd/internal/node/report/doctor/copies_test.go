@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/crdt/stmt"
 )
@@ -32,9 +33,9 @@ func TestCopiesAreMissingOnlyIfTheNetworkHasNodesForThem(t *testing.T) {
 			parts = append(parts, crdt.Claim{Node: standby, Instance: "id", CopyOnly: true, Copy: &crdt.Copy{Origin: 1, HasCopy: true, Whole: true}})
 		}
 		w := plan.World{
-			Instances: []crdt.Spec{{ID: "id", Name: "db", Replicas: 1, Replicate: crdt.ReplicateSync}},
+			Instances: []appspec.Spec{{ID: "id", Name: "db", Replicas: 1, Replicate: appspec.ReplicateSync}},
 			Claims:    map[string][]crdt.Claim{"id": parts[:1]}, Copies: map[string][]crdt.Claim{"id": parts},
-			MayRun: func(*crdt.Spec, stmt.Key) bool { return true },
+			MayRun: func(*appspec.Spec, stmt.Key) bool { return true },
 		}
 		for n := range one.nodes {
 			w.Nodes = append(w.Nodes, crdt.Node{Key: stmt.Key{byte(n + 1)}, Labels: map[string]string{plan.CopiesLabel: plan.CopiesKept}})

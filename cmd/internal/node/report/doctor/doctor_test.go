@@ -14,6 +14,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/node/self/nodetest"
 	"github.com/formthefog/formation/cmd/internal/protocol/api"
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/crdt/statesync"
 	"github.com/formthefog/formation/crdt/stmt"
@@ -37,7 +38,7 @@ func TestDoctorFindingsAndFixes(t *testing.T) {
 		return []peerReport{{peer: key(2)}, w}
 	}
 	vote := func(name string, voters, dead, gone byte) plan.VoterHealth {
-		e := plan.VoterHealth{Spec: &crdt.Spec{ID: strings.Repeat(name, 40), Name: name, Partition: crdt.PartitionFence}}
+		e := plan.VoterHealth{Spec: &appspec.Spec{ID: strings.Repeat(name, 40), Name: name, Partition: appspec.PartitionFence}}
 		for n := range voters {
 			switch k := key(n + 1); {
 			case n < dead:
@@ -115,7 +116,7 @@ func TestDoctorFindingsAndFixes(t *testing.T) {
 		{"no majority is left", votersCheck(votes(vote("a", 7, 3, 0), vote("b", 3, 1, 1), vote("c", 5, 0, 1)), show)},
 		{"many voters are dead", votersCheck(votes(vote("a", 7, 5, 0), vote("b", 3, 2, 0)), show)},
 		{"a voter cannot write", votersCheck(votes(plan.VoterHealth{
-			Spec: &crdt.Spec{ID: "a", Name: "a", Partition: crdt.PartitionFence, Voters: []stmt.Key{key(1), key(2), key(3)}}, Full: []stmt.Key{key(2)},
+			Spec: &appspec.Spec{ID: "a", Name: "a", Partition: appspec.PartitionFence, Voters: []stmt.Key{key(1), key(2), key(3)}}, Full: []stmt.Key{key(2)},
 		}), show)},
 		{"no voters", votersCheck(votes(vote("a", 0, 0, 0)), show)},
 		{"an owner is over its quota", quotaCheck([]plan.Overrun{{Owner: key(3), Over: 2, All: 5, Why: "over its owner's quota: 3 replicas allowed"}})},
@@ -155,9 +156,9 @@ func TestDoctorChecksOwners(t *testing.T) {
 		}
 	}
 	is(names())
-	w.Instances = []crdt.Spec{{ID: "a", Owner: owner, Replicas: 2, Phase: crdt.PhaseRunning}}
+	w.Instances = []appspec.Spec{{ID: "a", Owner: owner, Replicas: 2, Phase: appspec.PhaseRunning}}
 	is(names())
-	w.Instances[0].Partition, w.Instances[0].Voters = crdt.PartitionStopMinority, []stmt.Key{self}
+	w.Instances[0].Partition, w.Instances[0].Voters = appspec.PartitionStopMinority, []stmt.Key{self}
 	is(names(), "voters ok")
 	w.Instances[0].Voters, quota.Replicas = []stmt.Key{owner}, 1
 	is(names(owner), "voters warn", "quotas warn", "closed owners warn")

@@ -9,6 +9,7 @@ import (
 
 	"github.com/formthefog/formation/cmd/internal/protocol/history"
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/internal/codes"
@@ -153,7 +154,7 @@ func (c placementChange) describe(key plan.Slot, was slotPlacement, now *slotPla
 }
 
 // startsEmpty reports whether the data of a replica has gone with a node that was removed.
-func (c placementChange) startsEmpty(spec *crdt.Spec, former, arrived crdt.Claim) bool {
+func (c placementChange) startsEmpty(spec *appspec.Spec, former, arrived crdt.Claim) bool {
 	_, isMember := c.now.Node(former.Node)
 	_, restores := spec.Restores[arrived.Slot]
 	hadCopy := slices.ContainsFunc(c.before.Copies(spec.ID), func(o crdt.Claim) bool { return o.Slot == arrived.Slot && o.Node != former.Node && o.Copy.HasCopy })
@@ -162,7 +163,7 @@ func (c placementChange) startsEmpty(spec *crdt.Spec, former, arrived crdt.Claim
 	return hadData && !former.Node.IsZero() && !isMember && !restores && !hadCopy && !continues
 }
 
-func (c placementChange) noteFormer(spec *crdt.Spec, former crdt.Claim, s *slotPlacement) {
+func (c placementChange) noteFormer(spec *appspec.Spec, former crdt.Claim, s *slotPlacement) {
 	for _, latest := range c.now.Claims(spec.ID) {
 		if latest.Node == former.Node && latest.Slot == former.Slot && latest.Phase == crdt.ClaimFailed {
 			former = latest
@@ -216,7 +217,7 @@ func (p *Placements) observeStandbys(c placementChange) (events []history.PastEv
 	return events
 }
 
-func (c placementChange) findStandbys(spec *crdt.Spec) (s standbys) {
+func (c placementChange) findStandbys(spec *appspec.Spec) (s standbys) {
 	for _, part := range c.now.Copies(spec.ID) {
 		if part.Copy.HasCopy { // otherwise it only votes
 			s.copies = append(s.copies, part.Node)

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/authors"
 	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/crdt/stmt"
@@ -38,7 +39,7 @@ func newPlacedApp(t *testing.T) *placedApp {
 	var err error
 	a.author, err = authors.New(keyOf(9), network, nil)
 	a.must(err)
-	a.id, raws, err = a.author.Create(crdt.Spec{Name: "web", Pack: "bafyreigdyrzt5sfp7udm7hu76uh7y26nf3efuylqabf3oclgtqy55fbzdi", Replicas: 1})
+	a.id, raws, err = a.author.Create(appspec.Spec{Name: "web", Pack: "bafyreigdyrzt5sfp7udm7hu76uh7y26nf3efuylqabf3oclgtqy55fbzdi", Replicas: 1})
 	a.sign(raws, err)
 	a.expect("")
 	return a

@@ -27,6 +27,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/protocol/config"
 	"github.com/formthefog/formation/cmd/internal/protocol/history"
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/fogvm/copies"
@@ -90,7 +91,7 @@ type Recorder struct {
 
 	synchronised atomic.Pointer[crdt.View] // from NoteSynchronised, until recordPlacements takes it
 
-	protected []crdt.Spec // see FollowProtected
+	protected []appspec.Spec // see FollowProtected
 
 	mu            sync.Mutex
 	takeovers     uint64

@@ -2,14 +2,14 @@ package events
 
 import (
 	"github.com/formthefog/formation/cmd/internal/protocol/history"
-	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 )
 
 const kindLimit = "limit-reached"
 
 // RecordLimit records that this node has refused a visitor of an instance. The zero Spec stands for a visitor
 // whose site was not known yet.
-func (c *Recorder) RecordLimit(of crdt.Spec, limit string) {
+func (c *Recorder) RecordLimit(of appspec.Spec, limit string) {
 	if !c.repeats.ShouldReport(kindLimit + of.ID + limit) {
 		return
 	}

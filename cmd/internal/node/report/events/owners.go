@@ -12,6 +12,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/protocol/sitepass"
 	"github.com/formthefog/formation/cmd/internal/protocol/text/phrase"
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/place"
 	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/crdt/reach"
@@ -45,7 +46,7 @@ const WholeInstance = -1
 type specView interface {
 	Version() uint64
 	Nodes() []crdt.Node
-	Instances() []crdt.Spec // sorted by ID
+	Instances() []appspec.Spec // sorted by ID
 	Secrets(id string) []crdt.Secret
 	Deleted(owner stmt.Key, id string) bool
 	Devices(owner stmt.Key) []crdt.Device
@@ -60,7 +61,7 @@ func (c *Recorder) recordSpecChanges(before, after observation) {
 	}
 	// form events merges equal texts from different nodes, so they must not depend on the node.
 	var events []history.PastEvent
-	addEvent := func(s crdt.Spec, kind, text string) {
+	addEvent := func(s appspec.Spec, kind, text string) {
 		events = append(events, history.PastEvent{Kind: kind, Instance: s.ID, Name: s.Name, Owner: s.Owner, Slot: WholeInstance, Text: text})
 	}
 	was, is := last.Instances(), now.Instances()
@@ -116,7 +117,7 @@ func (c *Recorder) recordSpecChanges(before, after observation) {
 	}
 }
 
-func describeDeletion(s crdt.Spec) history.PastEvent {
+func describeDeletion(s appspec.Spec) history.PastEvent {
 	return history.PastEvent{
 		Kind: history.KindInstanceDeleted, Instance: s.ID, Name: s.Name, Owner: s.Owner, Slot: WholeInstance,
 		Text:  "learned that the owner deleted " + s.Name,
@@ -133,18 +134,18 @@ func (c *Recorder) FollowProtected(now *crdt.View) {
 			c.Record(describeDeletion(s))
 		}
 	}
-	c.protected = lists.Filter(now.Instances(), func(s crdt.Spec) bool { return !s.Fence.IsZero() || s.Turns != crdt.Turns{} })
+	c.protected = lists.Filter(now.Instances(), func(s appspec.Spec) bool { return !s.Fence.IsZero() || s.Turns != appspec.Turns{} })
 }
 
 type withdrawal struct{ by, node stmt.Key }
 
 // withdrawnVouches returns the withdrawals that have cost an instance a host between two of its specs.
-func withdrawnVouches(was, is *crdt.Spec) (out []withdrawal) {
+func withdrawnVouches(was, is *appspec.Spec) (out []withdrawal) {
 	if len(is.Operators) == 0 {
 		return nil
 	}
 	for _, list := range is.Vouches {
-		at := slices.IndexFunc(was.Vouches, func(old crdt.Vouches) bool { return old.By == list.By })
+		at := slices.IndexFunc(was.Vouches, func(old appspec.Vouches) bool { return old.By == list.By })
 		if at < 0 || was.Vouches[at].Sum == list.Sum {
 			continue
 		}
@@ -158,7 +159,7 @@ func withdrawnVouches(was, is *crdt.Spec) (out []withdrawal) {
 }
 
 // changeAuthor describes who signed the last change of an instance.
-func changeAuthor(v specView, s crdt.Spec) string {
+func changeAuthor(v specView, s appspec.Spec) string {
 	if s.ChangedBy.IsZero() || s.ChangedBy == s.Owner {
 		return "the owner"
 	}
@@ -171,7 +172,7 @@ func changeAuthor(v specView, s crdt.Spec) string {
 }
 
 // specChanges describes the differences between two specs that matter to people, or returns "".
-func specChanges(was, is crdt.Spec) string {
+func specChanges(was, is appspec.Spec) string {
 	var out []string
 	changed := func(differs bool, text string, args ...any) {
 		if differs {
@@ -179,8 +180,8 @@ func specChanges(was, is crdt.Spec) string {
 		}
 	}
 	changed(was.Replicas != is.Replicas, "%s (was %d)", phrase.Count(is.Replicas, "replica"), was.Replicas)
-	changed(was.Phase != is.Phase && is.Phase == crdt.PhaseStopped, "stop requested")
-	changed(was.Phase != is.Phase && is.Phase != crdt.PhaseStopped, "start requested")
+	changed(was.Phase != is.Phase && is.Phase == appspec.PhaseStopped, "stop requested")
+	changed(was.Phase != is.Phase && is.Phase != appspec.PhaseStopped, "start requested")
 	changed(was.Pack != is.Pack, "new pack")
 	changed(was.Restart < is.Restart, "restart requested")
 	changed(was.Recreate < is.Recreate, "new replicas requested")
@@ -196,7 +197,7 @@ func specChanges(was, is crdt.Spec) string {
 		changed(was.Restores[slot].ID != is.Restores[slot].ID, "restore of replica %d requested", slot)
 	}
 	changed(len(was.HeldFor) > 0 && len(is.HeldFor) == 0, "its app may start")
-	changed(was.Replicate != is.Replicate || was.Copies != is.Copies, "REPLICATE %s", storerun.Replication{Mode: cmp.Or(is.Replicate, crdt.ReplicateOff), Copies: is.Copies})
+	changed(was.Replicate != is.Replicate || was.Copies != is.Copies, "REPLICATE %s", storerun.Replication{Mode: cmp.Or(is.Replicate, appspec.ReplicateOff), Copies: is.Copies})
 	for _, slot := range slices.Sorted(maps.Keys(is.Moves)) {
 		changed(was.Moves[slot] != is.Moves[slot], "move of replica %d requested", slot)
 	}
@@ -212,7 +213,7 @@ func specChanges(was, is crdt.Spec) string {
 	changed(!was.Paused && is.Paused, "it is paused")
 	changed(was.Paused && !is.Paused, "it is no longer paused")
 	changed(was.Backups != is.Backups, "its schedule of backups")
-	changed(!maps.EqualFunc(was.Jobs, is.Jobs, crdt.Job.Equal) || was.JobsPaused != is.JobsPaused, "its scheduled jobs")
+	changed(!maps.EqualFunc(was.Jobs, is.Jobs, appspec.Job.Equal) || was.JobsPaused != is.JobsPaused, "its scheduled jobs")
 	was.Labels, is.Labels = maps.Clone(was.Labels), maps.Clone(is.Labels)
 	// The end of a restore removes the first of these labels. The others follow REPLICATE, the jobs, the fence and the release.
 	for _, label := range []string{plan.RestoresLabel, plan.CopiesLabel, plan.JobsLabel, fence.Label, place.ProtocolLabel} {

@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/crdt/stmt"
 )
@@ -14,7 +15,7 @@ import (
 // fakeSpecView is a specView with fixed contents.
 type fakeSpecView struct {
 	version uint64
-	specs   []crdt.Spec
+	specs   []appspec.Spec
 	secrets []crdt.Secret
 	devices []crdt.Device
 	nodes   []crdt.Node
@@ -23,7 +24,7 @@ type fakeSpecView struct {
 
 func (w fakeSpecView) Version() uint64                { return w.version }
 func (w fakeSpecView) Nodes() []crdt.Node             { return w.nodes }
-func (w fakeSpecView) Instances() []crdt.Spec         { return w.specs }
+func (w fakeSpecView) Instances() []appspec.Spec      { return w.specs }
 func (w fakeSpecView) Secrets(string) []crdt.Secret   { return w.secrets }
 func (w fakeSpecView) Deleted(stmt.Key, string) bool  { return w.deleted }
 func (w fakeSpecView) Devices(stmt.Key) []crdt.Device { return w.devices }
@@ -31,19 +32,19 @@ func (w fakeSpecView) Devices(stmt.Key) []crdt.Device { return w.devices }
 // Every node records the changes by owners, even a node that runs none of their replicas.
 func TestChangesByOwnersAreRecorded(t *testing.T) {
 	owner, device := stmt.Key{2}, stmt.Key{3}
-	spec := func(generation uint64, change func(*crdt.Spec)) []crdt.Spec {
-		s := crdt.Spec{ID: "a", Name: "web", Owner: owner, Generation: generation, Replicas: 2, Phase: crdt.PhaseRunning, ChangedBy: owner, Pack: "p", MemoryBytes: 1 << 30}
+	spec := func(generation uint64, change func(*appspec.Spec)) []appspec.Spec {
+		s := appspec.Spec{ID: "a", Name: "web", Owner: owner, Generation: generation, Replicas: 2, Phase: appspec.PhaseRunning, ChangedBy: owner, Pack: "p", MemoryBytes: 1 << 30}
 		if change != nil {
 			change(&s)
 		}
-		return []crdt.Spec{s}
+		return []appspec.Spec{s}
 	}
 	vouched := func(withdrawn bool, hosts ...stmt.Key) fakeSpecView {
-		list := crdt.Vouches{By: owner, List: []crdt.Vouch{{Node: device, Withdrawn: withdrawn}}}
+		list := appspec.Vouches{By: owner, List: []appspec.Vouch{{Node: device, Withdrawn: withdrawn}}}
 		if withdrawn {
 			list.Sum[0]++
 		}
-		return fakeSpecView{specs: spec(1, func(s *crdt.Spec) { s.Operators, s.Vouches = hosts, []crdt.Vouches{list} })}
+		return fakeSpecView{specs: spec(1, func(s *appspec.Spec) { s.Operators, s.Vouches = hosts, []appspec.Vouches{list} })}
 	}
 	ci := crdt.Device{Key: device, Name: "ci"}
 	owners := map[stmt.Key]string{owner: "none"}
@@ -54,13 +55,13 @@ func TestChangesByOwnersAreRecorded(t *testing.T) {
 	}{
 		{"nothing", fakeSpecView{specs: spec(1, nil)}, fakeSpecView{specs: spec(1, nil)}, ""},
 		{"shipped", fakeSpecView{}, fakeSpecView{specs: spec(1, nil)}, "SELF learned of the new instance web of owner OTHER: 2 replicas"},
-		{"scaled", fakeSpecView{specs: spec(1, nil)}, fakeSpecView{specs: spec(2, func(s *crdt.Spec) { s.Replicas = 1 })}, "SELF learned that the owner changed web: 1 replica (was 2)"},
+		{"scaled", fakeSpecView{specs: spec(1, nil)}, fakeSpecView{specs: spec(2, func(s *appspec.Spec) { s.Replicas = 1 })}, "SELF learned that the owner changed web: 1 replica (was 2)"},
 		{
 			"changed by a device", fakeSpecView{specs: spec(1, nil), devices: []crdt.Device{ci}},
-			fakeSpecView{specs: spec(2, func(s *crdt.Spec) { s.Pack, s.MemoryBytes, s.ChangedBy = "q", 2<<30, device }), devices: []crdt.Device{ci}},
+			fakeSpecView{specs: spec(2, func(s *appspec.Spec) { s.Pack, s.MemoryBytes, s.ChangedBy = "q", 2<<30, device }), devices: []crdt.Device{ci}},
 			"SELF learned that the owner's device ci changed web: new pack, 2G of memory (was 1G)",
 		},
-		{"stopped", fakeSpecView{specs: spec(1, nil)}, fakeSpecView{specs: spec(2, func(s *crdt.Spec) { s.Phase = crdt.PhaseStopped })}, "SELF learned that the owner changed web: stop requested"},
+		{"stopped", fakeSpecView{specs: spec(1, nil)}, fakeSpecView{specs: spec(2, func(s *appspec.Spec) { s.Phase = appspec.PhaseStopped })}, "SELF learned that the owner changed web: stop requested"},
 		{"a vouch withdrawn", vouched(false, owner), vouched(true, owner), "SELF learned that the owner withdrew the vouch for " + device.Short() + ", which may no longer run web"},
 		{"a vouch withdrawn long ago", vouched(true, owner), vouched(true, owner), ""},
 		{"a vouch withdrawn for a node that is named too", vouched(false, owner, device), vouched(true, owner, device), ""},
@@ -91,7 +92,7 @@ func TestChangesByOwnersAreRecorded(t *testing.T) {
 func TestManyChangesAtOnceAreSummarised(t *testing.T) {
 	now := fakeSpecView{version: 1}
 	for i := range 100 {
-		now.specs = append(now.specs, crdt.Spec{ID: fmt.Sprintf("%03d", i), Name: "web"})
+		now.specs = append(now.specs, appspec.Spec{ID: fmt.Sprintf("%03d", i), Name: "web"})
 	}
 	c, recorded := newTestRecorder(t, t.TempDir())
 	c.recordChanges(observation{specs: fakeSpecView{}}, observation{specs: now}, time.Hour, true)

@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/authors"
 	"github.com/formthefog/formation/crdt/stmt"
 )
@@ -32,7 +33,7 @@ func viewsOfAStart(t *testing.T) (empty, one, two *crdt.View) {
 	}
 	author, err := authors.New(keyOf(9), network, nil)
 	must(err)
-	id, raws, err := author.Create(crdt.Spec{Name: "web", Pack: "bafyreigdyrzt5sfp7udm7hu76uh7y26nf3efuylqabf3oclgtqy55fbzdi", Replicas: 2})
+	id, raws, err := author.Create(appspec.Spec{Name: "web", Pack: "bafyreigdyrzt5sfp7udm7hu76uh7y26nf3efuylqabf3oclgtqy55fbzdi", Replicas: 2})
 	must(err)
 	for _, raw := range raws {
 		_, err := state.Apply(raw, time.Now())

@@ -5,7 +5,7 @@ import (
 	"testing"
 
 	"github.com/formthefog/formation/cmd/internal/protocol/api"
-	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/stmt"
 )
 
@@ -15,7 +15,7 @@ func TestUsesCannotFillTheHistory(t *testing.T) {
 	u := NewUseRecorder(events, nil)
 	owner := stmt.Key{7}
 	use := func(by stmt.Key) {
-		u.Record(api.Use{Caller: api.Caller{Owner: by}, Instance: crdt.Spec{ID: "i", Name: "web", Owner: owner}, Kind: api.UseExec, Action: "run sh in", Refused: by != owner})
+		u.Record(api.Use{Caller: api.Caller{Owner: by}, Instance: appspec.Spec{ID: "i", Name: "web", Owner: owner}, Kind: api.UseExec, Action: "run sh in", Refused: by != owner})
 	}
 	expect := func(text string, want int) {
 		t.Helper()

@@ -7,6 +7,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/node/report/doctor"
 	"github.com/formthefog/formation/cmd/internal/protocol/api"
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/statesync"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/internal/lists"
@@ -83,9 +84,9 @@ func newNodeCollector(cfg Config) *collector {
 
 func countUnreachableSites(cfg Config, v *crdt.View) int {
 	w := cfg.World(v)
-	return lists.Count(w.Instances, func(s crdt.Spec) bool {
+	return lists.Count(w.Instances, func(s appspec.Spec) bool {
 		_, found := api.FindUnreachable(api.WithSilent(cfg.PublicURLs(v, s.ID), func(k stmt.Key) bool { _, dead := w.Dead[k]; return dead }))
-		return found && s.Phase == crdt.PhaseRunning
+		return found && s.Phase == appspec.PhaseRunning
 	})
 }
 

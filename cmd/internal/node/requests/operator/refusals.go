@@ -13,7 +13,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/protocol/api"
 	"github.com/formthefog/formation/cmd/internal/protocol/config"
 	"github.com/formthefog/formation/cmd/internal/protocol/history"
-	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/fogvm/vmhost"
@@ -45,7 +45,7 @@ func (o *Service) Refuse(ctx context.Context, r api.RefuseRequest) (done api.Ref
 	spec, exists := o.cfg.State.View().Instance(r.Instance)
 	for _, vm := range o.cfg.VMs() { // the VM of a deleted instance may still shut down
 		if replica := o.replicaOf(vm); !exists && replica.Instance == r.Instance {
-			spec, exists = crdt.Spec{Owner: replica.Owner, Name: replica.Name}, true
+			spec, exists = appspec.Spec{Owner: replica.Owner, Name: replica.Name}, true
 		}
 	}
 	switch err := config.CheckLine(r.Reason, plan.MaxRefusalReason); {
@@ -96,7 +96,7 @@ func (o *Service) undo(r api.RefuseRequest) (done api.Refused, err error) {
 // recordRefusal records an event for each instance that a refusal concerns, so that its owner finds it.
 func (o *Service) recordRefusal(r refusals.Entry, undone bool) {
 	o.cfg.Logger.Info("the operator has changed a refusal", "owner", r.Owner, "instance", r.Instance, "reason", r.Reason, "undone", undone)
-	specs := slices.DeleteFunc(slices.Clone(o.cfg.State.View().InstancesOf(r.Owner)), func(spec crdt.Spec) bool { return !r.Covers(&spec) })
+	specs := slices.DeleteFunc(slices.Clone(o.cfg.State.View().InstancesOf(r.Owner)), func(spec appspec.Spec) bool { return !r.Covers(&spec) })
 	for _, spec := range specs[:min(len(specs), events.MaxSpecEvents)] {
 		e := history.PastEvent{Kind: kindRefused, Instance: spec.ID, Name: spec.Name, Owner: spec.Owner, Slot: events.WholeInstance, Text: "refuses " + spec.Name}
 		if undone {
@@ -121,7 +121,7 @@ func (o *Service) evict(ctx context.Context, r plan.Refusal) (stopped []string, 
 	running := func() (ids []string) {
 		for _, vm := range o.cfg.VMs() {
 			replica := o.replicaOf(vm)
-			if !r.Covers(&crdt.Spec{ID: replica.Instance, Owner: replica.Owner}) || !reconcile.IsActive(&vm) {
+			if !r.Covers(&appspec.Spec{ID: replica.Instance, Owner: replica.Owner}) || !reconcile.IsActive(&vm) {
 				continue
 			}
 			ids = append(ids, vm.ID)

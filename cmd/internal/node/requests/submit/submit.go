@@ -205,7 +205,7 @@ func Problem(err error) error {
 			WithHint("two different changes were signed for one version: stop any other program that signs with this key, and try again")
 	case errors.Is(err, crdt.ErrQuota):
 		return api.Problemf(api.ExitUsage, "%v", err).WithHint(deleteInstancesHint)
-	case errors.Is(err, crdt.ErrInvalid), errors.Is(err, stmt.ErrShape), errors.Is(err, stmt.ErrEncoding), errors.Is(err, stmt.ErrTooLarge):
+	case errors.Is(err, stmt.ErrInvalid), errors.Is(err, stmt.ErrShape), errors.Is(err, stmt.ErrEncoding), errors.Is(err, stmt.ErrTooLarge):
 		return api.Problemf(api.ExitUsage, "%v", err)
 	}
 	return err

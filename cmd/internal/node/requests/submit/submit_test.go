@@ -9,6 +9,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/node/self/nodetest"
 	"github.com/formthefog/formation/cmd/internal/protocol/api"
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/stmt"
 )
 
@@ -18,11 +19,11 @@ func TestChangeWithMissingDependenciesIsPending(t *testing.T) {
 	id.Name = "open"
 	r := nodetest.OpenState(t, id)
 	au := nodetest.NewAuthor(t, nodetest.NewKey(t), id.Network())
-	instance, made, err := au.Create(crdt.Spec{Name: "web", Pack: "bafyreigdyrzt5sfp7udm7hu76uh7y26nf3efuylqabf3oclgtqy55fbzdi", Replicas: 1, Phase: crdt.PhaseRunning})
+	instance, made, err := au.Create(appspec.Spec{Name: "web", Pack: "bafyreigdyrzt5sfp7udm7hu76uh7y26nf3efuylqabf3oclgtqy55fbzdi", Replicas: 1, Phase: appspec.PhaseRunning})
 	if err != nil {
 		t.Fatal(err)
 	}
-	changed, err := au.Set(instance, func(s *crdt.Spec) { s.Restart++ })
+	changed, err := au.Set(instance, func(s *appspec.Spec) { s.Restart++ })
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -49,7 +50,7 @@ func TestRefusalsSayWhatToDo(t *testing.T) {
 	}{
 		{crdt.ErrPending, api.ExitFailed, true}, {crdt.ErrFrozen, api.ExitFailed, true}, {crdt.ErrStale, api.ExitFailed, true},
 		{crdt.ErrQuota, api.ExitUsage, true}, {crdt.ErrNotMember, api.ExitNotAllowed, true}, {stmt.ErrNetwork, api.ExitUsage, true},
-		{crdt.ErrInvalid, api.ExitUsage, false}, {stmt.ErrTooLarge, api.ExitUsage, false}, {crdt.ErrNotFound, api.ExitNotFound, false},
+		{stmt.ErrInvalid, api.ExitUsage, false}, {stmt.ErrTooLarge, api.ExitUsage, false}, {crdt.ErrNotFound, api.ExitNotFound, false},
 	} {
 		var p *api.Problem
 		if err := Problem(c.err); !errors.As(err, &p) || p.Exit != c.exit || (p.Hint != "") != c.hint {

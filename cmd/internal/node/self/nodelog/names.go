@@ -9,6 +9,7 @@ import (
 	"github.com/libp2p/go-libp2p/core/peer"
 
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/stmt"
 )
 
@@ -17,7 +18,7 @@ import (
 type namer struct {
 	slog.Handler
 	show     func(stmt.Key) string
-	lookup   func(id string) (crdt.Spec, bool)
+	lookup   func(id string) (appspec.Spec, bool)
 	instance string // from WithAttrs
 }
 
@@ -41,11 +42,11 @@ func (n *Names) ShowNode(k stmt.Key) string {
 	return k.Short()
 }
 
-func (n *Names) findInstance(id string) (crdt.Spec, bool) {
+func (n *Names) findInstance(id string) (appspec.Spec, bool) {
 	if v := n.view.Load(); v != nil {
 		return v.Instance(id)
 	}
-	return crdt.Spec{}, false
+	return appspec.Spec{}, false
 }
 
 func loggedNode(v any) (stmt.Key, bool) {

@@ -14,6 +14,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/protocol/api"
 	"github.com/formthefog/formation/cmd/internal/protocol/config"
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/internal/jsonfile"
@@ -119,12 +120,12 @@ func (a *Terms) AcceptsPacksOf(owner stmt.Key) bool {
 }
 
 // RefusalOf reports whether the operator refuses an instance or its owner.
-func (a *Terms) RefusalOf(s *crdt.Spec) (reason string, refused bool) {
+func (a *Terms) RefusalOf(s *appspec.Spec) (reason string, refused bool) {
 	return a.Refusals.Refuses(s.Owner, s.ID)
 }
 
 // ServesSiteOf reports whether this node's ingress may lead visitors to an instance.
-func (a *Terms) ServesSiteOf(s *crdt.Spec) bool {
+func (a *Terms) ServesSiteOf(s *appspec.Spec) bool {
 	_, refused := a.RefusalOf(s)
 	return !refused && a.AcceptsPacksOf(s.Owner)
 }
@@ -183,7 +184,7 @@ func (a *Terms) Labels() map[string]string {
 		Reserve:  crdt.Resources{CPUs: a.cfg.Settings.ReserveCPUs, Memory: uint64(a.cfg.Settings.ReserveMemory), Disk: uint64(a.cfg.Settings.ReserveDisk)},
 		PerOwner: perOwner, Operators: a.Operators(), Contact: a.cfg.Settings.Contact,
 		Refusals: a.Refusals.ToPublish(func(r plan.Refusal) bool {
-			return slices.ContainsFunc(v.InstancesOf(r.Owner), func(s crdt.Spec) bool { return r.Covers(&s) })
+			return slices.ContainsFunc(v.InstancesOf(r.Owner), func(s appspec.Spec) bool { return r.Covers(&s) })
 		}),
 	}.Labels()
 }

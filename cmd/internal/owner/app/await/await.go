@@ -21,13 +21,14 @@ import (
 	"github.com/formthefog/formation/cmd/internal/protocol/text/progress"
 	"github.com/formthefog/formation/cmd/internal/protocol/text/usererr"
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 )
 
 // Running is Ready for an instance that the caller has not changed itself. It also fails if
 // the instance is stopped, or gets stopped.
 func Running(ctx context.Context, c *client.Client, i api.Instance, all bool) error {
 	checkRuns := func(_ *client.Waiting, i api.Instance) (bool, error) {
-		if i.Desired.Phase == string(crdt.PhaseStopped) {
+		if i.Desired.Phase == string(appspec.PhaseStopped) {
 			return true, usererr.Errorf(api.ExitFailed, "%s is stopped", i.Name).Hint("%s", client.StartRemedy(i))
 		}
 		return false, nil
@@ -43,7 +44,7 @@ func Running(ctx context.Context, c *client.Client, i api.Instance, all bool) er
 	last := make(chan api.Instance, 1)
 	go func() {
 		now, _ := Until(waiting, c, i.ID, checkRuns) // Ready reports a failed request
-		if now.Desired.Phase == string(crdt.PhaseStopped) {
+		if now.Desired.Phase == string(appspec.PhaseStopped) {
 			cancel()
 		}
 		last <- now
@@ -65,7 +66,7 @@ func Stopped(ctx context.Context, c *client.Client, i api.Instance) error {
 	defer step.Done()
 	service := i.Service
 	_, err := Until(ctx, c, i.ID, func(_ *client.Waiting, i api.Instance) (bool, error) {
-		return hasStoppedAlone(i, service) || i.Desired.Phase == string(crdt.PhaseStopped) && !slices.ContainsFunc(i.Replicas, func(r api.Replica) bool {
+		return hasStoppedAlone(i, service) || i.Desired.Phase == string(appspec.PhaseStopped) && !slices.ContainsFunc(i.Replicas, func(r api.Replica) bool {
 			return r.Live != "dead" && appinfo.ReplicaRank(r) < appinfo.NotRunning
 		}), nil
 	})
@@ -89,7 +90,7 @@ func Service(ctx context.Context, c *client.Client, i api.Instance) error {
 	}
 	_, err := Until(ctx, c, i.ID, func(w *client.Waiting, now api.Instance) (bool, error) {
 		now = guests.WithServiceStatus(appinfo.AsService(now, i.Service), guests.AskServices(ctx, c, now, true))
-		if now.Desired.Phase == string(crdt.PhaseStopped) {
+		if now.Desired.Phase == string(appspec.PhaseStopped) {
 			return false, usererr.Errorf(api.ExitFailed, "%s is stopped", i.Name).Hint("%s", client.StartRemedy(i))
 		}
 		if now.Status == api.StatusFailure && w.Passed(w.Begun, client.RestartGrace) {
@@ -117,7 +118,7 @@ func FinishChange(ctx context.Context, c *client.Client, i api.Instance, f Finis
 	switch {
 	case !f.Wait:
 		edit.WarnQuota(ctx, c, i.ID)
-	case !f.Starts && i.Desired.Phase == string(crdt.PhaseStopped):
+	case !f.Starts && i.Desired.Phase == string(appspec.PhaseStopped):
 		warnStopped(ctx, i)
 	default:
 		if err = Ready(ctx, c, i.ID, Release{Pack: i.Pack, All: f.All, AnyRelease: !f.IsRelease, Patience: patienceFor(i)}); err == nil {
@@ -146,7 +147,7 @@ func awaitRemovedReplicas(ctx context.Context, c *client.Client, i api.Instance)
 
 // Change waits until an instance whose pack stays is ready again, and also the service that i names.
 func Change(ctx context.Context, c *client.Client, i api.Instance, all bool) error {
-	if i.Desired.Phase == string(crdt.PhaseStopped) { // a new lifetime may have started it
+	if i.Desired.Phase == string(appspec.PhaseStopped) { // a new lifetime may have started it
 		if now, err := c.API().Instance(ctx, i.ID); err != nil {
 			return err
 		} else if now.Desired.Phase == i.Desired.Phase {

@@ -16,6 +16,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/protocol/text/progress"
 	"github.com/formthefog/formation/cmd/internal/protocol/text/usererr"
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/fogvm/confidential/custody"
 	"github.com/formthefog/formation/internal/codes"
 )
@@ -46,7 +47,7 @@ func SpreadKey(ctx context.Context, c *client.Client, id string, limit time.Dura
 		return keys, nil
 	}
 	spec, err := c.VerifiedSpec(ctx, id)
-	if err != nil || spec.Phase == crdt.PhaseStopped || spec.Replicas == 0 {
+	if err != nil || spec.Phase == appspec.PhaseStopped || spec.Replicas == 0 {
 		return keys, err
 	}
 	step := progress.Start(ctx, client.KindConfidential, "waiting until the guests of "+spec.Name+" have its key")
@@ -86,7 +87,7 @@ func SpreadKey(ctx context.Context, c *client.Client, id string, limit time.Dura
 		}
 		keys.IsSpread = !mostlyAt.IsZero() && (keys.Holders == keys.Keepers && round.Waiting == 0 || w.Passed(mostlyAt, keyholder.KeeperPatience))
 		// The caller reports a failure. An instance that is held or stopped may have no guests.
-		hasEnded = round.Waiting == 0 && !i.HasCode(codes.OlderDisk) && !i.HasCode(codes.AwaitsKey) && (w.HasFailed(i) || i.Desired.Phase == string(crdt.PhaseStopped) ||
+		hasEnded = round.Waiting == 0 && !i.HasCode(codes.OlderDisk) && !i.HasCode(codes.AwaitsKey) && (w.HasFailed(i) || i.Desired.Phase == string(appspec.PhaseStopped) ||
 			replicasHaveIt && keys.Keepers == 0 && (i.HasCode(codes.Held) || i.HasCode(codes.AwaitsData)))
 		return keys.IsSpread || hasEnded, nil
 	})
@@ -112,7 +113,7 @@ func SpreadKey(ctx context.Context, c *client.Client, id string, limit time.Dura
 }
 
 // countHolders asks the nodes which guests have the key. A claim does not tell that while its guest boots.
-func countHolders(ctx context.Context, c *client.Client, spec crdt.Spec, keys Keys) Keys {
+func countHolders(ctx context.Context, c *client.Client, spec appspec.Spec, keys Keys) Keys {
 	ctx, cancel := context.WithTimeout(ctx, 2*client.SurveyTimeout)
 	defer cancel()
 	i, err := c.API().Instance(ctx, spec.ID)
@@ -134,7 +135,7 @@ func countHolders(ctx context.Context, c *client.Client, spec crdt.Spec, keys Ke
 	return keys
 }
 
-func bootsWithKey(ctx context.Context, c *client.Client, spec crdt.Spec, r api.Replica) bool {
+func bootsWithKey(ctx context.Context, c *client.Client, spec appspec.Spec, r api.Replica) bool {
 	if r.Generation < spec.Generation || r.Code == codes.AwaitsKey || r.Code == codes.OlderDisk || r.Code == codes.Stopping {
 		return false
 	}
@@ -153,7 +154,7 @@ func SyncKey(ctx context.Context, c *client.Client, i api.Instance) (Keys, error
 	if err := cmp.Or(c.RequireOwner(i), c.RequireGrantKey(ctx, i.ID, "giving out its key")); err != nil {
 		return Keys{}, err
 	}
-	if i.Desired.Phase == string(crdt.PhaseStopped) || i.Desired.Replicas == 0 {
+	if i.Desired.Phase == string(appspec.PhaseStopped) || i.Desired.Replicas == 0 {
 		return Keys{}, usererr.Errorf(api.ExitFailed, "%s is stopped, so no guest needs its key", i.Name).Hint("{form start %s}", i.Name)
 	}
 	limit := DefaultHold
@@ -187,7 +188,7 @@ func awaitTrial(ctx context.Context, c *client.Client, id string, until time.Tim
 		guests.RecallCrash(waiting, c, i)
 		isSigned, err := edit.WithdrawFormerSecrets(ctx, c, i)
 		isJudged = isSigned || appinfo.WhyUndone(i) != "" || !edit.KeepsFormerSecrets(c, id)
-		return isJudged || w.HasFailed(i) || i.Desired.Phase == string(crdt.PhaseStopped), cmp.Or(err, keyholder.Serve(waiting, c, w, i))
+		return isJudged || w.HasFailed(i) || i.Desired.Phase == string(appspec.PhaseStopped), cmp.Or(err, keyholder.Serve(waiting, c, w, i))
 	})
 	step.Done()
 	if err != nil && (ctx.Err() != nil || waiting.Err() == nil) {

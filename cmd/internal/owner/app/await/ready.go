@@ -21,7 +21,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/protocol/text/advice"
 	"github.com/formthefog/formation/cmd/internal/protocol/text/progress"
 	"github.com/formthefog/formation/cmd/internal/protocol/text/usererr"
-	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/internal/codes"
 )
 
@@ -67,7 +67,7 @@ type Release struct {
 
 // Shipped is what a wait must know of a ship if the nodes undo its release.
 type Shipped struct {
-	After        crdt.Spec
+	After        appspec.Spec
 	ReplacesDisk bool
 	ReadyWithin  time.Duration // as the owner has set it, or 0
 	StartPeriod  time.Duration // that the pack asks for
@@ -76,7 +76,7 @@ type Shipped struct {
 // Ready waits until an instance is ready. If the release fails, the error wraps a
 // ReleaseFailure. Replicas that wait for their secrets get them.
 func Ready(ctx context.Context, c *client.Client, inst string, want Release) error {
-	if want.Shipped != nil && want.Shipped.After.Phase == crdt.PhaseStopped { // an update has kept it stopped
+	if want.Shipped != nil && want.Shipped.After.Phase == appspec.PhaseStopped { // an update has kept it stopped
 		i, err := c.API().Instance(ctx, inst)
 		if err == nil {
 			warnStopped(ctx, i)
@@ -125,7 +125,7 @@ func Ready(ctx context.Context, c *client.Client, inst string, want Release) err
 		// SUCCESS refers to the current spec, but replicas of an older one may still be ready
 		// during the rollout, so count only those of this pack.
 		need := 1
-		if i.Spec.Partition != crdt.PartitionFence { // a fenced instance runs one replica
+		if i.Spec.Partition != appspec.PartitionFence { // a fenced instance runs one replica
 			need = max(1, min(want.AtLeast, i.Desired.Replicas))
 			if want.All {
 				need = i.Desired.Replicas

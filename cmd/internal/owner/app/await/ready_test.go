@@ -15,6 +15,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/protocol/appinfo"
 	"github.com/formthefog/formation/cmd/internal/protocol/text/progress"
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/internal/codes"
 )
@@ -89,13 +90,13 @@ func TestUndoingARefusedChangeSucceeds(t *testing.T) {
 	n.Wanted.Store(1)
 	n.Code.Store(codes.ChangeRefused)
 	n.StatusWord.Store(api.StatusFailure)
-	must(t, edit.Spec(ctx, c, i, func(s *crdt.Spec) { s.MemoryBytes = 2 << 30 }))
+	must(t, edit.Spec(ctx, c, i, func(s *appspec.Spec) { s.MemoryBytes = 2 << 30 }))
 	must(t, ServeUntilStored(ctx, c, cid.MustParse(clienttest.SomePack), i.ID, nil, time.Minute))
 	if err := Ready(ctx, c, i.ID, Release{Pack: clienttest.SomePack}); !errors.As(err, new(ReleaseFailure)) {
 		t.Fatalf("the refused change ends with %v", err)
 	}
 
-	must(t, edit.Spec(ctx, c, i, func(s *crdt.Spec) { s.MemoryBytes = 256 << 20 }))
+	must(t, edit.Spec(ctx, c, i, func(s *appspec.Spec) { s.MemoryBytes = 256 << 20 }))
 	_, err := Until(ctx, c, i.ID, func(w *client.Waiting, now api.Instance) (bool, error) {
 		if w.HasFailed(now) {
 			return false, errors.New("the old refusal counts")
@@ -114,7 +115,7 @@ func TestReadyWaitsForAReplicaThatMustEnd(t *testing.T) {
 	t.Parallel()
 	n := clienttest.NewNode(t)
 	c, i := n.Dial(), n.AddInstance("web")
-	must(t, edit.Spec(t.Context(), c, i, func(s *crdt.Spec) { s.Replicas = 1 }))
+	must(t, edit.Spec(t.Context(), c, i, func(s *appspec.Spec) { s.Replicas = 1 }))
 	claim := crdt.Claim{Phase: crdt.ClaimRunning, Ready: true, Pack: clienttest.SomePack, SpecGeneration: n.Instance(c, i.ID).Generation}
 	n.Join("rome", clienttest.NodeKey).Publish(i.ID, claim)
 	n.StatusWord.Store(api.StatusSuccess)

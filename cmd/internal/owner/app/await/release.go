@@ -9,7 +9,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/protocol/api"
 	"github.com/formthefog/formation/cmd/internal/protocol/appinfo"
 	"github.com/formthefog/formation/cmd/internal/protocol/text/usererr"
-	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 )
 
 // DefaultPatience is the least Release.Patience of FinishRelease.
@@ -22,7 +22,7 @@ func FinishRelease(ctx context.Context, c *client.Client, inst string, want Rele
 	switch {
 	case err != nil:
 		return err
-	case i.Desired.Phase == string(crdt.PhaseStopped) && (i.Expired || want.Shipped == nil || want.Shipped.After.Phase == crdt.PhaseStopped):
+	case i.Desired.Phase == string(appspec.PhaseStopped) && (i.Expired || want.Shipped == nil || want.Shipped.After.Phase == appspec.PhaseStopped):
 		warnStopped(ctx, i)
 		return nil
 	case !wait:

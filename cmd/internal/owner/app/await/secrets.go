@@ -21,6 +21,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/protocol/text/progress"
 	"github.com/formthefog/formation/cmd/internal/protocol/text/usererr"
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/fogvm/guestwire"
 	"github.com/formthefog/formation/internal/codes"
@@ -72,7 +73,7 @@ func awaitSecret(ctx context.Context, c *client.Client, id, name string, value [
 			return false, err
 		}
 		var problem error
-		if i.Desired.Phase == string(crdt.PhaseStopped) || i.Desired.Replicas == 0 {
+		if i.Desired.Phase == string(appspec.PhaseStopped) || i.Desired.Replicas == 0 {
 			progress.Warn(ctx, client.KindSecrets, "%s is stopped, so there is nothing to wait for", i.Name)
 			return true, nil
 		}

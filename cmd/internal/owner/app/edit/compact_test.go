@@ -7,7 +7,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/owner/app/edit"
 	"github.com/formthefog/formation/cmd/internal/owner/conn/client/clienttest"
 	"github.com/formthefog/formation/cmd/internal/protocol/text/progress"
-	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/stmt"
 )
 
@@ -35,7 +35,7 @@ func TestCreationCompactsOnlyIfEveryNodeAnswers(t *testing.T) {
 			for round := range byte(3) {
 				for segment := range byte(8) {
 					page, err := stmt.SignBody(clienttest.OwnerKey, stmt.Statement{Kind: stmt.KindOwner, Network: clienttest.Network, Epoch: uint64(round + 1)},
-						map[string][]crdt.DocID{"dead": {{segment << 5, round}}})
+						map[string][]appspec.DocID{"dead": {{segment << 5, round}}})
 					check(err)
 					_, err = n.State.Submit(ctx, page)
 					check(err)
@@ -49,11 +49,11 @@ func TestCreationCompactsOnlyIfEveryNodeAnswers(t *testing.T) {
 			for _, name := range []string{"one", "two"} {
 				au, err := c.LoadAuthor(ctx)
 				check(err)
-				_, _, err = edit.Sign(ctx, c, &edit.State{Author: au}, edit.Edit{IsPlanned: true, Change: func(s *crdt.Spec) { s.Name = name }})
+				_, _, err = edit.Sign(ctx, c, &edit.State{Author: au}, edit.Edit{IsPlanned: true, Change: func(s *appspec.Spec) { s.Name = name }})
 				check(err)
 			}
 			warnings := heard.Texts(progress.TypeWarning)
-			isListed := n.State.View().Deleted(stmt.KeyOf(clienttest.OwnerKey), crdt.DocID{}.String())
+			isListed := n.State.View().Deleted(stmt.KeyOf(clienttest.OwnerKey), appspec.DocID{}.String())
 			if isListed != (tc.warning != "") || len(n.Instances()) != 3 {
 				t.Errorf("the oldest deletion is listed: %v; %d instances", isListed, len(n.Instances()))
 			}

@@ -11,6 +11,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/protocol/appinfo"
 	"github.com/formthefog/formation/cmd/internal/protocol/text/progress"
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 )
 
 // The fallback of a confidential release gets the secrets that the release has replaced; see crdt.View.ReleaseSecrets.
@@ -19,9 +20,9 @@ import (
 
 // signFormerSecrets makes the instance's former secrets those that its fallback names. had are its secrets before the
 // release. Without room for all, it keeps none, and warns.
-func signFormerSecrets(ctx context.Context, au *crdt.Author, spec crdt.Spec, had []crdt.Secret) (raws [][]byte, err error) {
+func signFormerSecrets(ctx context.Context, au *crdt.Author, spec appspec.Spec, had []crdt.Secret) (raws [][]byte, err error) {
 	isWanted := func(s crdt.Secret) bool {
-		return spec.HasFallback() && slices.ContainsFunc(spec.Fallback.Secrets, func(f crdt.FormerSecret) bool { return bytes.Equal(f.Sum, s.Sum[:]) })
+		return spec.HasFallback() && slices.ContainsFunc(spec.Fallback.Secrets, func(f appspec.FormerSecret) bool { return bytes.Equal(f.Sum, s.Sum[:]) })
 	}
 	before := au.FormerSecrets(spec.ID)
 	next := slices.DeleteFunc(slices.Clone(before), func(s crdt.Secret) bool { return !isWanted(s) })
@@ -98,7 +99,7 @@ func WithdrawFormerSecrets(ctx context.Context, c *client.Client, i api.Instance
 	if i.Generation < from || i.Status != api.StatusSuccess || appinfo.WhyUndone(i) != "" || slices.ContainsFunc(i.Replicas, mayReturn) {
 		return false, nil
 	}
-	err = Spec(ctx, c, i, func(s *crdt.Spec) {
+	err = Spec(ctx, c, i, func(s *appspec.Spec) {
 		if isSigned = s.Fallback.From == from && len(s.Fallback.Secrets) > 0; isSigned {
 			s.Fallback.Secrets = nil
 		}

@@ -11,7 +11,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/protocol/sitepass"
 	"github.com/formthefog/formation/cmd/internal/protocol/text/progress"
 	"github.com/formthefog/formation/cmd/internal/protocol/text/usererr"
-	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/reach"
 	"github.com/formthefog/formation/internal/domain"
 	"github.com/formthefog/formation/internal/domain/typed"
@@ -19,7 +19,7 @@ import (
 
 // PlanDomains returns the domains that spec has after an edit. It refuses a change by a limited key. It emits
 // nothing about an edit that it refuses.
-func PlanDomains(ctx context.Context, c *client.Client, e owndomain.Edit, spec crdt.Spec, mine []crdt.Spec) ([]string, error) {
+func PlanDomains(ctx context.Context, c *client.Client, e owndomain.Edit, spec appspec.Spec, mine []appspec.Spec) ([]string, error) {
 	var remarks []progress.Event
 	domains, err := e.Apply(progress.WithObserver(ctx, func(e progress.Event) { remarks = append(remarks, e) }), spec, mine)
 	if err != nil {
@@ -42,7 +42,7 @@ func PlanDomains(ctx context.Context, c *client.Client, e owndomain.Edit, spec c
 
 // KeepFormerDomains lets the fallback of next keep the domains that its release removes or changes. A
 // limited key changes none.
-func KeepFormerDomains(c *client.Client, before, next *crdt.Spec) {
+func KeepFormerDomains(c *client.Client, before, next *appspec.Spec) {
 	// A change of domains re-roots the spec, so outdated entries stay until there is another fallback.
 	if c.RequireOwnersKey("change of domains") == nil && (next.HasFallback() || !slices.Equal(before.Domains, next.Domains)) {
 		next.Domains = reach.KeepFormerDomains(before, next)
@@ -51,13 +51,13 @@ func KeepFormerDomains(c *client.Client, before, next *crdt.Spec) {
 
 // ReviveFormerDomains returns the domains of a spec whose fallback becomes its release. Those that another instance
 // has meanwhile stay there.
-func ReviveFormerDomains(ctx context.Context, c *client.Client, spec crdt.Spec, mine []crdt.Spec) ([]string, error) {
+func ReviveFormerDomains(ctx context.Context, c *client.Client, spec appspec.Spec, mine []appspec.Spec) ([]string, error) {
 	previous, _ := spec.Previous()
 	return PlanDomains(ctx, c, owndomain.Edit{Restore: domain.Rules(appinfo.MissingFrom(reach.PreviousDomains(&spec), spec.Domains))}, previous, mine)
 }
 
 // warnDomainPassword warns about each plain public port that new domains put behind the site's password.
-func warnDomainPassword(ctx context.Context, spec crdt.Spec, domains []string) {
+func warnDomainPassword(ctx context.Context, spec appspec.Spec, domains []string) {
 	if spec.Labels[sitepass.Label] == "" {
 		return
 	}

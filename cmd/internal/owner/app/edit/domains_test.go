@@ -12,13 +12,14 @@ import (
 	"github.com/formthefog/formation/cmd/internal/protocol/sitepass"
 	"github.com/formthefog/formation/cmd/internal/protocol/text/progress"
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/internal/domain"
 )
 
 func TestOnlyAnAcceptedEditOfDomainsWarns(t *testing.T) {
 	t.Parallel()
 	c := clienttest.NewNode(t).Dial()
-	spec := crdt.Spec{
+	spec := appspec.Spec{
 		Name: "web", Expose: []string{"80/tcp public", "7001/tcp public"}, Labels: map[string]string{sitepass.Label: "on"},
 		Domains: []string{"a.test redirect=b.test"},
 	}

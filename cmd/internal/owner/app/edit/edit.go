@@ -23,6 +23,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/protocol/text/progress"
 	"github.com/formthefog/formation/cmd/internal/protocol/text/usererr"
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/seal"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/crdt/variable"
@@ -36,7 +37,7 @@ type Edit struct {
 	Verb string // names the release in its record; "" means verbUpdate
 	// Check sees the instance before anything is signed, and may refuse the edit. It and Change may be nil.
 	Check  func(*State) error
-	Change func(*crdt.Spec)
+	Change func(*appspec.Spec)
 	// Secrets are set or removed. ReturnsSecrets, if not nil, lists all secrets afterwards instead.
 	Secrets        []Secret
 	ReturnsSecrets func() []crdt.Secret
@@ -77,13 +78,13 @@ func RetryRaces(change func() error) error {
 }
 
 // SubmitOn submits statements, unless the node has another spec or other secrets than those that they build on.
-func SubmitOn(ctx context.Context, c *client.Client, before crdt.Spec, secrets []crdt.Secret, raws [][]byte) error {
+func SubmitOn(ctx context.Context, c *client.Client, before appspec.Spec, secrets []crdt.Secret, raws [][]byte) error {
 	isStale, err := c.API().SubmitOn(ctx, before.ID, api.Revision(before, secrets), raws)
 	if isStale {
 		return usererr.Errorf(api.ExitFailed, "%s was not changed: %w", before.Name, ErrRaced).Hint("run the command again")
 	}
 	if err == nil && before.ID != "" {
-		c.NoteSigned(before.ID, client.SignedChange{Name: before.Name, Stops: before.Phase == crdt.PhaseStopped})
+		c.NoteSigned(before.ID, client.SignedChange{Name: before.Name, Stops: before.Phase == appspec.PhaseStopped})
 	}
 	return err
 }
@@ -198,13 +199,13 @@ func Sign(ctx context.Context, c *client.Client, st *State, e Edit) (id string, 
 	return after.ID, true, nil
 }
 
-func signEditedSpec(ctx context.Context, c *client.Client, st *State, e Edit) (after crdt.Spec, raws [][]byte, err error) {
+func signEditedSpec(ctx context.Context, c *client.Client, st *State, e Edit) (after appspec.Spec, raws [][]byte, err error) {
 	id, before := st.Instance.ID, st.Spec
 	sealer, err := variables.NewSealer(c, id, &before)
 	if err != nil {
 		return after, nil, err
 	}
-	mutate := func(s *crdt.Spec) {
+	mutate := func(s *appspec.Spec) {
 		if e.Change != nil {
 			e.Change(s)
 		}
@@ -226,7 +227,7 @@ func signEditedSpec(ctx context.Context, c *client.Client, st *State, e Edit) (a
 	if id != "" {
 		raws, err = st.Author.Set(id, mutate)
 	} else {
-		mutate(&crdt.Spec{})
+		mutate(&appspec.Spec{})
 		if err = variables.SealNew(c, st.Author, &after); err == nil {
 			id, raws, err = st.Author.Create(after)
 		}
@@ -253,7 +254,7 @@ func signEditedSpec(ctx context.Context, c *client.Client, st *State, e Edit) (a
 const UseEnvFile = "put long values into a file for {form ship --env-file}, and remove their variables with {form env unset}"
 
 func isTooLarge(err error) bool {
-	return errors.Is(err, stmt.ErrTooLarge) || errors.Is(err, crdt.ErrValueTooLarge)
+	return errors.Is(err, stmt.ErrTooLarge) || errors.Is(err, appspec.ErrValueTooLarge)
 }
 
 // hasValue reports whether the latest release or its fallback has this text in a variable.
@@ -265,7 +266,7 @@ func (st *State) hasValue(name, text string) bool {
 
 // chooseFallback completes an edited spec. While the previous release serves, it stays the fallback: a restart must
 // not replace it by the release that failed.
-func (st *State) chooseFallback(ctx context.Context, s *crdt.Spec, e Edit) {
+func (st *State) chooseFallback(ctx context.Context, s *appspec.Spec, e Edit) {
 	serving := st.Serving
 	staysUndone := serving.Undone && s.HasFallback()
 	if e.Restarts && staysUndone && !s.IsConfidential() {
@@ -285,12 +286,12 @@ func (st *State) chooseFallback(ctx context.Context, s *crdt.Spec, e Edit) {
 }
 
 // listReplacedSecrets returns the present state of those secrets that an edit returns to other values.
-func (st *State) listReplacedSecrets(e Edit) (replaced []crdt.FormerSecret) {
+func (st *State) listReplacedSecrets(e Edit) (replaced []appspec.FormerSecret) {
 	if e.ReturnsSecrets == nil {
 		return nil
 	}
 	for _, change := range release.ChangedSecrets(st.Secrets, e.ReturnsSecrets()) {
-		former := crdt.FormerSecret{Name: change.Was.Name}
+		former := appspec.FormerSecret{Name: change.Was.Name}
 		if change.Was.Sum != (stmt.ID{}) {
 			former.Env, former.Sum = change.Was.Env, change.Was.Sum[:]
 		}
@@ -356,7 +357,7 @@ func buildOnServing(ctx context.Context, c *client.Client, st *State, e Edit) (E
 	if err != nil {
 		return e, err
 	}
-	e.Change = func(s *crdt.Spec) {
+	e.Change = func(s *appspec.Spec) {
 		*s, _ = s.Previous()
 		s.Domains = domains
 		KeepServiceName(s, st.Spec)
@@ -373,7 +374,7 @@ func buildOnServing(ctx context.Context, c *client.Client, st *State, e Edit) (E
 }
 
 // signEditedSecrets signs the secrets of an edit, and those that the fallback of a confidential instance needs.
-func signEditedSecrets(ctx context.Context, c *client.Client, st *State, after crdt.Spec, e Edit) (raws [][]byte, err error) {
+func signEditedSecrets(ctx context.Context, c *client.Client, st *State, after appspec.Spec, e Edit) (raws [][]byte, err error) {
 	list := e.Secrets
 	if e.ReturnsSecrets != nil {
 		if list, err = reopenSecrets(c, st.Secrets, e.ReturnsSecrets()); err != nil {
@@ -414,9 +415,9 @@ func reopenSecrets(c *client.Client, current, wanted []crdt.Secret) (list []Secr
 }
 
 // WithOrder returns an edit that also restarts the replicas with other data.
-func (e Edit) WithOrder(order func(*crdt.Spec)) Edit {
+func (e Edit) WithOrder(order func(*appspec.Spec)) Edit {
 	change := e.Change
-	e.Restarts, e.Change = true, func(s *crdt.Spec) {
+	e.Restarts, e.Change = true, func(s *appspec.Spec) {
 		if change != nil {
 			change(s)
 		}
@@ -426,7 +427,7 @@ func (e Edit) WithOrder(order func(*crdt.Spec)) Edit {
 }
 
 // WithSecrets gives an edit a change that depends on the instance's secrets.
-func (e Edit) WithSecrets(change func(*crdt.Spec, []crdt.Secret)) Edit {
+func (e Edit) WithSecrets(change func(*appspec.Spec, []crdt.Secret)) Edit {
 	var have []crdt.Secret
 	check := e.Check
 	e.Check = func(st *State) error {
@@ -436,18 +437,18 @@ func (e Edit) WithSecrets(change func(*crdt.Spec, []crdt.Secret)) Edit {
 		}
 		return check(st)
 	}
-	e.Change = func(s *crdt.Spec) { change(s, have) }
+	e.Change = func(s *appspec.Spec) { change(s, have) }
 	return e
 }
 
 // Spec signs and submits what mutate changes in the spec of one of the caller's instances.
 // It may call mutate several times.
-func Spec(ctx context.Context, c *client.Client, i api.Instance, mutate func(*crdt.Spec)) error {
+func Spec(ctx context.Context, c *client.Client, i api.Instance, mutate func(*appspec.Spec)) error {
 	return SignNext(ctx, c, i, Edit{Change: mutate})
 }
 
 // SpecWithSecrets is Spec for a mutate that depends on the instance's secrets.
-func SpecWithSecrets(ctx context.Context, c *client.Client, i api.Instance, mutate func(*crdt.Spec, []crdt.Secret)) error {
+func SpecWithSecrets(ctx context.Context, c *client.Client, i api.Instance, mutate func(*appspec.Spec, []crdt.Secret)) error {
 	return SignNext(ctx, c, i, Edit{}.WithSecrets(mutate))
 }
 

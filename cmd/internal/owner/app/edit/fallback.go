@@ -15,6 +15,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/protocol/text/progress"
 	"github.com/formthefog/formation/cmd/internal/protocol/text/usererr"
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/reach"
 	"github.com/formthefog/formation/internal/codes"
 )
@@ -24,18 +25,18 @@ import (
 
 // ServingRelease is the release that an instance's users get.
 type ServingRelease struct {
-	Spec    crdt.Spec
-	Secrets []crdt.FormerSecret // those that differ from the instance's current secrets
-	works   bool                // it is worth returning to
+	Spec    appspec.Spec
+	Secrets []appspec.FormerSecret // those that differ from the instance's current secrets
+	works   bool                   // it is worth returning to
 	// IsFallback is true if the instance's own release is on trial or undone.
 	IsFallback         bool
 	Undone             bool
 	isUndoneEverywhere bool
-	latest             crdt.Spec // with isFallback: the instance's own
+	latest             appspec.Spec // with isFallback: the instance's own
 }
 
 // FindServingRelease works out from an instance's replicas whether spec or its fallback serves.
-func FindServingRelease(i api.Instance, spec crdt.Spec) ServingRelease {
+func FindServingRelease(i api.Instance, spec appspec.Spec) ServingRelease {
 	anyReplica := func(has func(api.Replica) bool) bool {
 		return slices.ContainsFunc(i.Replicas, func(r api.Replica) bool { return r.Live != "dead" && has(r) })
 	}
@@ -48,7 +49,7 @@ func FindServingRelease(i api.Instance, spec crdt.Spec) ServingRelease {
 		return ServingRelease{latest: spec, Spec: previous, Secrets: spec.Fallback.Secrets, works: true, IsFallback: true, Undone: undone, isUndoneEverywhere: appinfo.IsUndoneEverywhere(i)}
 	}
 	isRebooting := func(r api.Replica) bool { // on the owner's order, and not after a failure
-		return spec.Restart > 0 && spec.Phase != crdt.PhaseStopped && len(spec.Restores) == 0 && i.Status == api.StatusPending &&
+		return spec.Restart > 0 && spec.Phase != appspec.PhaseStopped && len(spec.Restores) == 0 && i.Status == api.StatusPending &&
 			(r.Code == codes.Stopping || r.Phase == string(crdt.ClaimLaunching) && r.Code != codes.VMRestarting)
 	}
 	// A job that has completed must not run again.
@@ -56,7 +57,7 @@ func FindServingRelease(i api.Instance, spec crdt.Spec) ServingRelease {
 }
 
 // OrLatest returns the spec of r if the latest release is undone, and otherwise latest.
-func (r ServingRelease) OrLatest(latest crdt.Spec) crdt.Spec {
+func (r ServingRelease) OrLatest(latest appspec.Spec) appspec.Spec {
 	if r.Undone {
 		return r.Spec
 	}
@@ -64,12 +65,12 @@ func (r ServingRelease) OrLatest(latest crdt.Spec) crdt.Spec {
 }
 
 // HasDiskInUse reports whether a return to r leaves the replicas their present disks.
-func (r ServingRelease) HasDiskInUse(latest crdt.Spec) bool {
+func (r ServingRelease) HasDiskInUse(latest appspec.Spec) bool {
 	return r.isUndoneEverywhere || r.Undone && r.Spec.Pack == latest.Pack || release.DiskOf(r.Spec) == release.DiskOf(latest)
 }
 
 // ReplacedBy returns the release whose disk a ship of pack keeps or sets aside.
-func (r ServingRelease) ReplacedBy(latest crdt.Spec, pack string) crdt.Spec {
+func (r ServingRelease) ReplacedBy(latest appspec.Spec, pack string) appspec.Spec {
 	if r.IsFallback && pack != latest.Pack {
 		return r.Spec
 	}
@@ -106,18 +107,18 @@ func (r ServingRelease) findSecrets(current, kept, unnamed []crdt.Secret) []crdt
 var errFallbackEnds = errors.New("the last release has not passed its trial, and a confidential instance gives its key to no earlier one")
 
 // Guard makes r the fallback of s, a changed spec. changed are the secrets that change with s.
-func (r ServingRelease) Guard(s *crdt.Spec, changed []crdt.FormerSecret, within time.Duration) error {
+func (r ServingRelease) Guard(s *appspec.Spec, changed []appspec.FormerSecret, within time.Duration) error {
 	if !r.works || s.ReleaseID() == r.Spec.ReleaseID() || s.Partition != r.Spec.Partition || len(s.HeldFor)+len(r.Spec.HeldFor) > 0 {
-		s.Fallback = crdt.Fallback{}
+		s.Fallback = appspec.Fallback{}
 		return nil
 	}
 	if r.IsFallback && s.IsConfidential() && (s.Pack != r.latest.Pack || !maps.Equal(s.Env, r.latest.Env)) {
-		s.Fallback = crdt.Fallback{}
+		s.Fallback = appspec.Fallback{}
 		return errFallbackEnds
 	}
 	secrets := slices.Clone(r.Secrets)
 	for _, c := range changed {
-		if !slices.ContainsFunc(secrets, func(o crdt.FormerSecret) bool { return o.Name == c.Name }) {
+		if !slices.ContainsFunc(secrets, func(o appspec.FormerSecret) bool { return o.Name == c.Name }) {
 			secrets = append(secrets, c)
 		}
 	}
@@ -125,12 +126,12 @@ func (r ServingRelease) Guard(s *crdt.Spec, changed []crdt.FormerSecret, within 
 }
 
 // GuardShipped is Guard for a ship, which may leave the latest release as it is. An undone one is then tried again.
-func (r ServingRelease) GuardShipped(latest crdt.Spec, s *crdt.Spec, changed []crdt.FormerSecret, within time.Duration, noRollback bool) error {
+func (r ServingRelease) GuardShipped(latest appspec.Spec, s *appspec.Spec, changed []appspec.FormerSecret, within time.Duration, noRollback bool) error {
 	switch unchanged := s.ReleaseID() == latest.ReleaseID(); {
 	case unchanged && !r.IsFallback && !(noRollback && s.IsConfidential()):
 		return nil
 	case noRollback:
-		s.Fallback = crdt.Fallback{}
+		s.Fallback = appspec.Fallback{}
 		return nil
 	case unchanged && !r.Undone:
 		return nil
@@ -150,7 +151,7 @@ func WarnUnguarded(ctx context.Context, name string, err error) {
 }
 
 // ConfirmFallback returns the edit that makes the fallback of a spec the instance's own release.
-func ConfirmFallback(spec crdt.Spec) Edit {
+func ConfirmFallback(spec appspec.Spec) Edit {
 	return Edit{Verb: VerbRollback, GivesUp: true, isConfirmed: true, Check: func(st *State) error {
 		if !st.Serving.IsFallback || st.Spec.Fallback.From != spec.Fallback.From {
 			return usererr.Errorf(api.ExitFailed, "%s was not rolled back: %w", spec.Name, ErrStalePlan).Hint("{form status %s}", spec.Name)
@@ -174,10 +175,10 @@ func (p *SecretWriter) tryRotate(ctx context.Context, name string, sign func() (
 	if err != nil {
 		return err
 	}
-	isNamed := func(f crdt.FormerSecret) bool { return f.Name == name }
+	isNamed := func(f appspec.FormerSecret) bool { return f.Name == name }
 	isPassed := (st.Serving.IsFallback || st.Spec.IsConfidential()) && slices.ContainsFunc(st.Spec.Fallback.Secrets, isNamed)
 	if isPassed {
-		_, more, err := signEditedSpec(ctx, p.Client, st, Edit{Change: func(s *crdt.Spec) {
+		_, more, err := signEditedSpec(ctx, p.Client, st, Edit{Change: func(s *appspec.Spec) {
 			s.Fallback.Secrets = slices.DeleteFunc(slices.Clone(s.Fallback.Secrets), isNamed)
 		}})
 		if err != nil {

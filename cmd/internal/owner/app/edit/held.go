@@ -12,6 +12,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/protocol/text/advice"
 	"github.com/formthefog/formation/cmd/internal/protocol/text/progress"
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/place/plan"
 	storerun "github.com/formthefog/formation/store/run"
 )
@@ -29,7 +30,7 @@ func StillMissing(held []string, have []crdt.Secret, given []Secret) []string {
 		}
 	}
 	for _, name := range held {
-		if !slices.ContainsFunc(all, func(s Secret) bool { return s.Provides(name) || name == crdt.UnknownSecrets }) {
+		if !slices.ContainsFunc(all, func(s Secret) bool { return s.Provides(name) || name == appspec.UnknownSecrets }) {
 			return held
 		}
 	}
@@ -53,7 +54,7 @@ func WithAllVariables(given []Secret, all bool) []Secret {
 }
 
 // UpdateHold lets the app start if its secrets are complete; see StillMissing.
-func UpdateHold(s *crdt.Spec, have []crdt.Secret, given []Secret) {
+func UpdateHold(s *appspec.Spec, have []crdt.Secret, given []Secret) {
 	if len(s.HeldFor) == 0 {
 		return
 	}
@@ -64,7 +65,7 @@ func UpdateHold(s *crdt.Spec, have []crdt.Secret, given []Secret) {
 }
 
 // DropRestoresLabel lets older nodes run an instance again, once it waits for neither secrets nor data.
-func DropRestoresLabel(s *crdt.Spec) {
+func DropRestoresLabel(s *appspec.Spec) {
 	if len(s.HeldFor) == 0 && len(s.Restores) == 0 {
 		s.Labels = client.Edits{Drop: []string{plan.RestoresLabel}}.ApplyTo(s.Labels)
 	}
@@ -78,8 +79,8 @@ func (p *SecretWriter) AfterSecretChange(ctx context.Context, unwanted string) e
 		return nil
 	}
 	var missing []string
-	err := SpecWithSecrets(ctx, p.Client, p.Instance, func(s *crdt.Spec, have []crdt.Secret) {
-		if !slices.Contains(s.HeldFor, crdt.UnknownSecrets) {
+	err := SpecWithSecrets(ctx, p.Client, p.Instance, func(s *appspec.Spec, have []crdt.Secret) {
+		if !slices.Contains(s.HeldFor, appspec.UnknownSecrets) {
 			removed := Secret{Name: unwanted, Remove: true}
 			UpdateHold(s, have, []Secret{removed})
 			s.HeldFor = slices.DeleteFunc(s.HeldFor, removed.Provides)
@@ -103,7 +104,7 @@ func NamesNotIn(names []string, have []crdt.Secret) []string {
 // WarnHeld tells the owner which secrets a held app still needs.
 func WarnHeld(ctx context.Context, i api.Instance, missing []string) {
 	switch name := i.Name; {
-	case slices.Contains(missing, crdt.UnknownSecrets):
+	case slices.Contains(missing, appspec.UnknownSecrets):
 		progress.Warn(ctx, client.KindHeld, "the app of %s is held, because its backup is too old to name the secrets that it needs\n"+
 			"hint: for a compose service: {form up}\nhint: otherwise set each secret (add --env for a variable): {form secret set %[1]s KEY}\n"+
 			"hint: once all are set, or if it needs none: {form start %[1]s}", name)

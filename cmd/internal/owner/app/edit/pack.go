@@ -9,7 +9,7 @@ import (
 
 	"github.com/formthefog/formation/cmd/internal/owner/conn/client"
 	"github.com/formthefog/formation/cmd/internal/protocol/jobspec"
-	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/names"
 	"github.com/formthefog/formation/crdt/place"
 	"github.com/formthefog/formation/crdt/place/plan"
@@ -20,7 +20,7 @@ import (
 )
 
 // setSpecServices marks a spec whose pack has services, and unmarks any other. It changes s.Labels in place.
-func setSpecServices(s *crdt.Spec, root *store.Root) {
+func setSpecServices(s *appspec.Spec, root *store.Root) {
 	if list := lists.Map(root.Run.Services, func(s store.Service) string { return s.Name }); len(list) > 0 {
 		value := names.FormatServices(strings.TrimPrefix(root.Name, root.Run.Project+"-"), list)
 		s.Env = client.Edits{Set: map[string]string{names.ServicesVariable: value}}.ApplyTo(s.Env)
@@ -31,7 +31,7 @@ func setSpecServices(s *crdt.Spec, root *store.Root) {
 }
 
 // setLabelIf gives a spec a label that its pack needs, and otherwise removes the label. It changes s.Labels in place.
-func setLabelIf(isNeeded bool, s *crdt.Spec, label, value string) {
+func setLabelIf(isNeeded bool, s *appspec.Spec, label, value string) {
 	delete(s.Labels, label)
 	if isNeeded {
 		s.Labels = client.Edits{Set: map[string]string{label: value}}.ApplyTo(s.Labels)
@@ -39,7 +39,7 @@ func setLabelIf(isNeeded bool, s *crdt.Spec, label, value string) {
 }
 
 // SetSpecPack writes a pack and its settings into a spec, except the number of replicas.
-func SetSpecPack(s *crdt.Spec, id cid.Cid, root *store.Root) {
+func SetSpecPack(s *appspec.Spec, id cid.Cid, root *store.Root) {
 	jobs := s.Jobs
 	switch previous, _ := s.Previous(); id.String() {
 	case s.Pack:

@@ -11,7 +11,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/protocol/jobspec"
 	"github.com/formthefog/formation/cmd/internal/protocol/release"
 	"github.com/formthefog/formation/cmd/internal/protocol/text/usererr"
-	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/place"
 	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/crdt/reach"
@@ -24,7 +24,7 @@ import (
 // CheckProtocol fails if after is a new release of the instance i, and a node that could run or keep it is older than
 // this version. Any other change needs its hosts to be above the floor. The error wraps client.ErrOutdated. Sign calls
 // it, and so does a plan. For a new instance, i and before are zero.
-func CheckProtocol(ctx context.Context, c *client.Client, i api.Instance, before, after crdt.Spec) (err error) {
+func CheckProtocol(ctx context.Context, c *client.Client, i api.Instance, before, after appspec.Spec) (err error) {
 	if !isNewRelease(i, before, after) {
 		return hosting.RequireHostsAboveFloor(ctx, c, i)
 	}
@@ -45,20 +45,20 @@ func CheckProtocol(ctx context.Context, c *client.Client, i api.Instance, before
 }
 
 // NarrowsReach reports whether after closes public ports or leaves the default network. An older node ignores both.
-func NarrowsReach(before, after crdt.Spec) bool {
-	isOnDefault := func(s crdt.Spec) bool { return slices.Contains(reach.NetworksOf(&s), reach.DefaultNetwork) }
+func NarrowsReach(before, after appspec.Spec) bool {
+	isOnDefault := func(s appspec.Spec) bool { return slices.Contains(reach.NetworksOf(&s), reach.DefaultNetwork) }
 	return after.Private && !before.Private || isOnDefault(before) && !isOnDefault(after)
 }
 
 // isNewRelease reports whether after differs from both the latest release and the one that serves, or otherwise needs this version.
-func isNewRelease(i api.Instance, before, after crdt.Spec) bool {
+func isNewRelease(i api.Instance, before, after appspec.Spec) bool {
 	sealsJobs := len(jobspec.ListSealed("", before.Jobs)) == 0 && len(jobspec.ListSealed("", after.Jobs)) > 0
 	return before.ID == "" || sealsJobs || NarrowsReach(before, after) || changesRelease(before, after) && changesRelease(FindServingRelease(i, before).Spec, after)
 }
 
 // changesRelease reports whether to has other files, variables or settings than from. The disk and its size do not
 // count, because a restore of data changes them. Jobs and domains do not reach the guest.
-func changesRelease(from, to crdt.Spec) bool {
+func changesRelease(from, to appspec.Spec) bool {
 	to.DiskBytes = from.DiskBytes
 	return slices.ContainsFunc(release.Diff(from, to), func(c release.Change) bool {
 		return c.Kind != release.KindDisk && c.Kind != release.KindJob && c.Kind != release.KindDomain
@@ -67,7 +67,7 @@ func changesRelease(from, to crdt.Spec) bool {
 
 // setProtocol gives a new release this version's number. No edit lowers the number, because the disks stay as a newer
 // guest has left them. The label is no part of a release, so it restarts nothing.
-func (st *State) setProtocol(s *crdt.Spec) {
+func (st *State) setProtocol(s *appspec.Spec) {
 	number := place.ProtocolIn(st.Spec.Labels)
 	if isNewRelease(st.Instance, st.Spec, *s) {
 		number = max(number, plan.Protocol)

@@ -13,6 +13,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/protocol/api"
 	"github.com/formthefog/formation/cmd/internal/protocol/release"
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/place"
 	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/crdt/stmt"
@@ -35,39 +36,39 @@ func newMixedSwarm(t *testing.T) mixedSwarm {
 	return s
 }
 
-func (s mixedSwarm) sign(change func(*crdt.Spec)) error {
+func (s mixedSwarm) sign(change func(*appspec.Spec)) error {
 	return edit.Spec(s.T.Context(), s.client, s.web, change)
 }
 
-func (s mixedSwarm) mustSign(change func(*crdt.Spec)) {
+func (s mixedSwarm) mustSign(change func(*appspec.Spec)) {
 	s.T.Helper()
 	if err := s.sign(change); err != nil {
 		s.T.Fatal(err)
 	}
 }
 
-func (s mixedSwarm) spec() crdt.Spec { return s.Instances()[0] }
+func (s mixedSwarm) spec() appspec.Spec { return s.Instances()[0] }
 
 const otherPack = "bafyreihdwdcefgh4dqkjv67uzcmw7ojee6xedzdetojuzjevtenxquvyku"
 
-func setOtherPack(s *crdt.Spec) { s.Pack = otherPack }
+func setOtherPack(s *appspec.Spec) { s.Pack = otherPack }
 
 func TestOnlyANewReleaseNeedsTheProtocolNumber(t *testing.T) {
 	t.Parallel()
 	for name, c := range map[string]struct {
-		change    func(*crdt.Spec)
+		change    func(*appspec.Spec)
 		isRelease bool
 	}{
 		"pack":     {setOtherPack, true},
-		"variable": {func(s *crdt.Spec) { s.Env = map[string]string{"A": "1"} }, true},
-		"memory":   {func(s *crdt.Spec) { s.MemoryBytes = 1 << 30 }, true},
-		"nothing":  {func(*crdt.Spec) {}, false},
-		"stop":     {func(s *crdt.Spec) { s.Phase = crdt.PhaseStopped }, false},
-		"restart":  {func(s *crdt.Spec) { s.Restart++ }, false},
-		"scale":    {func(s *crdt.Spec) { s.Replicas = 2 }, false},
-		"backups":  {func(s *crdt.Spec) { s.Backups = crdt.Backups{Seconds: 60} }, false},
-		"restore": {func(s *crdt.Spec) {
-			s.Restores, s.DiskBytes = map[int]crdt.Restore{0: {ID: "upload"}}, 2<<30
+		"variable": {func(s *appspec.Spec) { s.Env = map[string]string{"A": "1"} }, true},
+		"memory":   {func(s *appspec.Spec) { s.MemoryBytes = 1 << 30 }, true},
+		"nothing":  {func(*appspec.Spec) {}, false},
+		"stop":     {func(s *appspec.Spec) { s.Phase = appspec.PhaseStopped }, false},
+		"restart":  {func(s *appspec.Spec) { s.Restart++ }, false},
+		"scale":    {func(s *appspec.Spec) { s.Replicas = 2 }, false},
+		"backups":  {func(s *appspec.Spec) { s.Backups = appspec.Backups{Seconds: 60} }, false},
+		"restore": {func(s *appspec.Spec) {
+			s.Restores, s.DiskBytes = map[int]appspec.Restore{0: {ID: "upload"}}, 2<<30
 			s.NameDisk("restored")
 		}, false},
 	} {
@@ -104,12 +105,12 @@ func TestWhichOlderNodesHoldUpARelease(t *testing.T) {
 	takeOver := func(s mixedSwarm) { s.newer.Publish(s.web.ID, crdt.Claim{Phase: crdt.ClaimRunning, Generation: 1}) }
 	label := func(name, value string) func(mixedSwarm) {
 		return func(s mixedSwarm) {
-			s.mustSign(func(spec *crdt.Spec) { spec.Labels = map[string]string{name: value} })
+			s.mustSign(func(spec *appspec.Spec) { spec.Labels = map[string]string{name: value} })
 		}
 	}
 	addVolumes := label(plan.VolumesLabel, plan.VolumesKept)
-	addCopies := func(s mixedSwarm) { s.mustSign(func(spec *crdt.Spec) { spec.Replicate = crdt.ReplicateSync }) }
-	nameNewer := func(s mixedSwarm) { s.mustSign(func(spec *crdt.Spec) { spec.Operators = []stmt.Key{s.newer.Key} }) }
+	addCopies := func(s mixedSwarm) { s.mustSign(func(spec *appspec.Spec) { spec.Replicate = appspec.ReplicateSync }) }
+	nameNewer := func(s mixedSwarm) { s.mustSign(func(spec *appspec.Spec) { spec.Operators = []stmt.Key{s.newer.Key} }) }
 	toARM := changeOlder(func(n *crdt.Node) { n.Labels[place.ArchLabel] = "arm64" })
 	operate := func(s mixedSwarm) {
 		operators, err := stmt.SignOperators(clienttest.Key(7), clienttest.Network, []stmt.Key{s.web.Owner})
@@ -165,7 +166,7 @@ func TestProtocolLabelStaysAndIsNoPartOfARelease(t *testing.T) {
 		t.Errorf("the label makes another release: %v", release.Diff(bare, signed))
 	}
 	s.Dead.Delete(s.older.Key)
-	s.mustSign(func(spec *crdt.Spec) { spec.Labels = nil })
+	s.mustSign(func(spec *appspec.Spec) { spec.Labels = nil })
 	if now := s.spec(); now.Generation != signed.Generation || place.ProtocolIn(now.Labels) != plan.Protocol {
 		t.Errorf("an edit without the label has signed generation %d with %v", now.Generation, now.Labels)
 	}
@@ -175,7 +176,7 @@ func TestAnyChangeNeedsItsHostsAboveTheFloor(t *testing.T) {
 	t.Parallel()
 	p := shiptest.NewPair(t, "sync", crdt.CopyInStep)
 	stop := func() error {
-		return edit.Spec(t.Context(), p.Client, p.Instance(p.Client, p.ID), func(s *crdt.Spec) { s.Phase = crdt.PhaseStopped })
+		return edit.Spec(t.Context(), p.Client, p.Instance(p.Client, p.ID), func(s *appspec.Spec) { s.Phase = appspec.PhaseStopped })
 	}
 	p.Join("bystander", clienttest.Key(11)).FallBelowFloor()
 	p.B.FallBelowFloor()

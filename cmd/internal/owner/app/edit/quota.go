@@ -14,7 +14,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/protocol/text/phrase"
 	"github.com/formthefog/formation/cmd/internal/protocol/text/progress"
 	"github.com/formthefog/formation/cmd/internal/protocol/text/usererr"
-	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/place"
 	"github.com/formthefog/formation/internal/codes"
 )
@@ -59,7 +59,7 @@ var QuotaRemedy = advice.Textf("ask for less, delete an instance, or get a large
 
 // CheckDiskQuota names the replicas for whose copies the quota has no room after a change. It refuses to enlarge a
 // replica with copies beyond the quota, because no standby could take over with that release.
-func CheckDiskQuota(ctx context.Context, c *client.Client, before, after crdt.Spec) error {
+func CheckDiskQuota(ctx context.Context, c *client.Client, before, after appspec.Spec) error {
 	grows := place.Need(after).Disk > place.Need(before).Disk
 	if !grows && after.Replicas <= before.Replicas && after.WantedCopies() <= before.WantedCopies() {
 		return nil
@@ -77,9 +77,9 @@ func CheckDiskQuota(ctx context.Context, c *client.Client, before, after crdt.Sp
 }
 
 // PredictQuota returns the owner's limits, and how the nodes would count next against them.
-func PredictQuota(ctx context.Context, c *client.Client, next crdt.Spec) (limits api.Quota, none quota.Effect, err error) {
+func PredictQuota(ctx context.Context, c *client.Client, next appspec.Spec) (limits api.Quota, none quota.Effect, err error) {
 	owner, err := c.Owner()
-	if err != nil || next.Phase == crdt.PhaseStopped {
+	if err != nil || next.Phase == appspec.PhaseStopped {
 		return limits, none, err
 	}
 	members, err := c.API().Members(ctx)

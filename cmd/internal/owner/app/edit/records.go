@@ -10,6 +10,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/protocol/api"
 	"github.com/formthefog/formation/cmd/internal/protocol/release"
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/crdt/seal"
 	"github.com/formthefog/formation/crdt/stmt"
@@ -17,7 +18,7 @@ import (
 
 // recordRelease signs the record of an edited instance, if it has another release than before. The owner's key also
 // signs the records that are missing, and those of the delegates that the edit removes.
-func recordRelease(ctx context.Context, c *client.Client, st *State, after crdt.Spec, e Edit) (raws [][]byte, err error) {
+func recordRelease(ctx context.Context, c *client.Client, st *State, after appspec.Spec, e Edit) (raws [][]byte, err error) {
 	key, err := c.Key()
 	if err != nil {
 		return nil, err
@@ -52,7 +53,7 @@ func recordRelease(ctx context.Context, c *client.Client, st *State, after crdt.
 }
 
 // adoptRecords signs those records of a history that no key of the spec has signed.
-func adoptRecords(c *client.Client, au *crdt.Author, h release.History, now crdt.Spec) (raws [][]byte, err error) {
+func adoptRecords(c *client.Client, au *crdt.Author, h release.History, now appspec.Spec) (raws [][]byte, err error) {
 	for _, r := range h[h.First():] {
 		if r.Signer != now.Owner && !slices.Contains(now.Delegates, r.Signer) {
 			more, err := signRecord(c, au, r)
@@ -220,7 +221,7 @@ func EraseRecords(ctx context.Context, c *client.Client, list []crdt.Record) err
 	}
 	var raws [][]byte
 	for _, r := range list {
-		r.Number, r.Spec, r.Secrets = r.Number+1, crdt.Spec{ID: r.Spec.ID}, nil
+		r.Number, r.Spec, r.Secrets = r.Number+1, appspec.Spec{ID: r.Spec.ID}, nil
 		more, err := au.SignRecord(r)
 		if err = cmp.Or(err, source.dropFromThisMachine(r.Statements)); err != nil {
 			return err

@@ -12,6 +12,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/protocol/release"
 	"github.com/formthefog/formation/cmd/internal/protocol/text/progress"
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/stmt"
 	storerun "github.com/formthefog/formation/store/run"
 )
@@ -68,7 +69,7 @@ func ListReleases(ctx context.Context, c *client.Client, i api.Instance) (list [
 }
 
 // DescribeChanges is release.Diff with the values of those variables that the caller can open.
-func DescribeChanges(c *client.Client, from, to crdt.Spec) []release.Change {
+func DescribeChanges(c *client.Client, from, to appspec.Spec) []release.Change {
 	return release.Diff(variables.Reveal(c, from), variables.Reveal(c, to))
 }
 
@@ -99,7 +100,7 @@ func DescribeSecretChanges(c *client.Client, changes []crdt.SecretChange, after 
 }
 
 // warnLaterSettings names the variables and secrets that stay although an instance returns to an earlier pack.
-func warnLaterSettings(ctx context.Context, c *client.Client, st *State, after crdt.Spec) {
+func warnLaterSettings(ctx context.Context, c *client.Client, st *State, after appspec.Spec) {
 	for at, r := range slices.Backward(st.History) {
 		if r.Spec.Pack != after.Pack || st.History.HasFailed(at) || at < st.History.First() {
 			continue

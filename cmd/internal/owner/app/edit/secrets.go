@@ -16,6 +16,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/protocol/backups/series"
 	"github.com/formthefog/formation/cmd/internal/protocol/text/usererr"
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/seal"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/internal/lists"
@@ -23,7 +24,7 @@ import (
 )
 
 // IsGuestSecret reports false only for the secret with the schedule of backups.
-func IsGuestSecret(name string) bool { return name != crdt.BackupsSecret }
+func IsGuestSecret(name string) bool { return name != appspec.BackupsSecret }
 
 // BindSchedule makes a schedule that of an instance, and checks it.
 func BindSchedule(c *client.Client, s backup.Schedule, i api.Instance) (backup.Schedule, error) {
@@ -51,9 +52,9 @@ func (s Secret) Check() error {
 
 func checkSecretForm(key string, value []byte, env bool) error {
 	switch {
-	case !crdt.SecretName(key):
+	case !appspec.SecretName(key):
 		return usererr.Errorf(api.ExitUsage, "%.80q is not a valid secret name", key).
-			Hint("use 1 to %d letters, digits, _ . and -, and do not start with . or -", crdt.MaxSecretName)
+			Hint("use 1 to %d letters, digits, _ . and -, and do not start with . or -", appspec.MaxSecretName)
 	case !IsGuestSecret(key):
 		return usererr.Errorf(api.ExitUsage, "the secret %s is reserved for the schedule of backups", key).Hint("choose another name")
 	case len(value) > crdt.MaxSecretValue:

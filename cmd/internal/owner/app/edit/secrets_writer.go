@@ -14,6 +14,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/protocol/text/progress"
 	"github.com/formthefog/formation/cmd/internal/protocol/text/usererr"
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/seal"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/internal/lists"
@@ -92,7 +93,7 @@ func (p *SecretWriter) isDead(node stmt.Key) bool {
 }
 
 // Grant returns the instance's signed grant, or nil.
-func (p *SecretWriter) Grant() *crdt.Grant {
+func (p *SecretWriter) Grant() *appspec.Grant {
 	spec, _ := client.FindSpec(p.Author, p.Instance.ID)
 	return spec.Grant
 }
@@ -112,7 +113,7 @@ func (p *SecretWriter) sealSecret(name string, env bool, frame seal.Frame) ([][]
 		return nil, err
 	}
 	raws, err := p.Author.SetSecret(p.Instance.ID, crdt.Secret{Name: name, Env: env, Box: box, Sum: frame.Sum(), To: to})
-	if errors.Is(err, crdt.ErrQuota) && len(p.Author.Secrets(p.Instance.ID)) >= crdt.MaxSecrets {
+	if errors.Is(err, crdt.ErrQuota) && len(p.Author.Secrets(p.Instance.ID)) >= appspec.MaxSecrets {
 		err = usererr.Errorf(api.ExitUsage, "%w; a site's password and a schedule of backups each count as one", err).
 			Hint("remove a secret that the instance no longer needs, with {form secret rm}")
 	}

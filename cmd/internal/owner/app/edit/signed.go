@@ -6,12 +6,12 @@ import (
 	"github.com/formthefog/formation/cmd/internal/owner/conn/client"
 	"github.com/formthefog/formation/cmd/internal/protocol/release"
 	"github.com/formthefog/formation/cmd/internal/protocol/text/advice"
-	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 )
 
 // describeSigned tells how to take back a change that Sign has submitted.
-func describeSigned(st *State, after crdt.Spec, e Edit) client.SignedChange {
-	before, out := st.Spec, client.SignedChange{Name: after.Name, Generation: after.Generation, Stops: after.Phase == crdt.PhaseStopped}
+func describeSigned(st *State, after appspec.Spec, e Edit) client.SignedChange {
+	before, out := st.Spec, client.SignedChange{Name: after.Name, Generation: after.Generation, Stops: after.Phase == appspec.PhaseStopped}
 	switch {
 	case before.ID == "":
 		out.Undo = advice.Textf("{form rm %s}", after.Name)

@@ -12,6 +12,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/protocol/release"
 	"github.com/formthefog/formation/cmd/internal/protocol/text/usererr"
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	storerun "github.com/formthefog/formation/store/run"
 )
 
@@ -19,7 +20,7 @@ import (
 type State struct {
 	Author   *crdt.Author
 	Instance api.Instance
-	Spec     crdt.Spec // has no ID if the instance is new
+	Spec     appspec.Spec // has no ID if the instance is new
 	Secrets  []crdt.Secret
 	Serving  ServingRelease
 
@@ -73,7 +74,7 @@ func LoadHistory(ctx context.Context, c *client.Client, st *State) (err error) {
 
 // Serving is the release that an instance's users get: its latest one, unless the nodes have undone that.
 type Serving struct {
-	Spec    crdt.Spec
+	Spec    appspec.Spec
 	Secrets []crdt.Secret
 	// Lacking are the secrets whose values an older form has replaced on another machine, named as by storerun.NeededSecret.
 	Lacking []string
@@ -95,7 +96,7 @@ func LoadServing(ctx context.Context, c *client.Client, au *crdt.Author, i api.I
 	return newServing(st.Serving.Spec, st.FormerSecrets), err
 }
 
-func newServing(spec crdt.Spec, secrets []crdt.Secret) Serving {
+func newServing(spec appspec.Spec, secrets []crdt.Secret) Serving {
 	out := Serving{Spec: spec}
 	for _, s := range secrets {
 		if len(s.Box) == 0 {

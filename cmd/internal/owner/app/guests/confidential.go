@@ -11,7 +11,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/owner/conn/client"
 	"github.com/formthefog/formation/cmd/internal/protocol/api"
 	"github.com/formthefog/formation/cmd/internal/protocol/appinfo"
-	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/instancekey"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/fogvm/guestwire"
@@ -34,7 +34,7 @@ func WithReasons(ctx context.Context, c *client.Client, i api.Instance) api.Inst
 	}
 	reasons := make([]string, len(i.Replicas))
 	var asking sync.WaitGroup
-	for n, r := range i.Replicas[:min(len(i.Replicas), crdt.MaxReplicas)] {
+	for n, r := range i.Replicas[:min(len(i.Replicas), appspec.MaxReplicas)] {
 		if !r.Ready && r.Live != "dead" && r.Code != codes.AwaitsKey && r.Code != codes.Held && appinfo.ReplicaRank(r) < appinfo.NotRunning {
 			asking.Go(func() {
 				status, err := c.GuestStatus(ctx, spec, r)

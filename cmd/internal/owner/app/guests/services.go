@@ -14,7 +14,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/protocol/api"
 	"github.com/formthefog/formation/cmd/internal/protocol/appinfo"
 	"github.com/formthefog/formation/cmd/internal/protocol/text/usererr"
-	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/names"
 	"github.com/formthefog/formation/fogvm/guestwire"
 	"github.com/formthefog/formation/internal/bounded"
@@ -26,7 +26,7 @@ import (
 // service does not run; then the whole VM must start again.
 func RestartService(ctx context.Context, c *client.Client, i api.Instance) (bool, error) {
 	replicas, err := c.ReachableReplicas(i, client.Ref{Slot: -1})
-	if i.Service == "" || err != nil || len(i.Spec.HeldFor) > 0 || i.Desired.Phase == string(crdt.PhaseStopped) || slices.Contains(appinfo.ListStoppedServices(i.Spec.Env), i.Service) {
+	if i.Service == "" || err != nil || len(i.Spec.HeldFor) > 0 || i.Desired.Phase == string(appspec.PhaseStopped) || slices.Contains(appinfo.ListStoppedServices(i.Spec.Env), i.Service) {
 		return false, nil
 	}
 	for _, r := range replicas {
@@ -65,7 +65,7 @@ func WithServiceStatus(i api.Instance, all []guestwire.ServiceStatus) api.Instan
 	ready := false
 	switch {
 	case slices.Contains(appinfo.ListStoppedServices(i.Spec.Env), i.Service):
-		i.Desired.Phase, i.Code, i.Reason = string(crdt.PhaseStopped), codes.Stopped, "stopped"
+		i.Desired.Phase, i.Code, i.Reason = string(appspec.PhaseStopped), codes.Stopped, "stopped"
 	case at < 0:
 		return i
 	default:

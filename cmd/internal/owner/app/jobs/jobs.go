@@ -18,7 +18,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/protocol/jobspec"
 	"github.com/formthefog/formation/cmd/internal/protocol/text/progress"
 	"github.com/formthefog/formation/cmd/internal/protocol/text/usererr"
-	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/internal/lists"
 	"github.com/formthefog/formation/internal/schedule"
@@ -87,7 +87,7 @@ func Set(ctx context.Context, c *client.Client, i api.Instance, j run.Job) (stri
 	if err != nil {
 		return "", err
 	}
-	return name, change(ctx, c, i, name, func(all map[string]crdt.Job) { all[name] = jobspec.Convert(j, i.Service) })
+	return name, change(ctx, c, i, name, func(all map[string]appspec.Job) { all[name] = jobspec.Convert(j, i.Service) })
 }
 
 // Remove deletes a job and its runs. A run that has started goes on.
@@ -95,7 +95,7 @@ func Remove(ctx context.Context, c *client.Client, i api.Instance, name string) 
 	if err := PlanRemove(ctx, i, name); err != nil {
 		return err
 	}
-	return change(ctx, c, i, name, func(all map[string]crdt.Job) { delete(all, name) })
+	return change(ctx, c, i, name, func(all map[string]appspec.Job) { delete(all, name) })
 }
 
 func packsJobError(i api.Instance, name string) error {
@@ -103,7 +103,7 @@ func packsJobError(i api.Instance, name string) error {
 		Hint("change it in that file, and ship again; that restarts no VM").Hint("to stop all jobs for now: {form jobs pause %s}", i.Name)
 }
 
-func change(ctx context.Context, c *client.Client, i api.Instance, name string, editJobs func(map[string]crdt.Job)) error {
+func change(ctx context.Context, c *client.Client, i api.Instance, name string, editJobs func(map[string]appspec.Job)) error {
 	if err := c.RequireOwner(i); err != nil {
 		return err
 	}
@@ -115,8 +115,8 @@ func change(ctx context.Context, c *client.Client, i api.Instance, name string, 
 	if before.Jobs[name].FromPack {
 		return packsJobError(i, name)
 	}
-	mutate := func(s *crdt.Spec) {
-		all := map[string]crdt.Job{}
+	mutate := func(s *appspec.Spec) {
+		all := map[string]appspec.Job{}
 		maps.Copy(all, s.Jobs)
 		editJobs(all)
 		jobspec.Replace(s, all)
@@ -136,7 +136,7 @@ func Pause(ctx context.Context, c *client.Client, i api.Instance, paused bool) e
 	if len(i.Spec.Jobs) == 0 {
 		return usererr.Errorf(api.ExitNotFound, "%s has no scheduled jobs", i.Name)
 	}
-	if err := edit.Spec(ctx, c, i, func(s *crdt.Spec) { s.JobsPaused = paused }); err != nil {
+	if err := edit.Spec(ctx, c, i, func(s *appspec.Spec) { s.JobsPaused = paused }); err != nil {
 		return err
 	}
 	if others := lists.Filter(i.Spec.Jobs, func(j api.Job) bool { return i.Service != "" && j.Service != i.Service }); len(others) > 0 {

@@ -25,6 +25,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/protocol/text/progress"
 	"github.com/formthefog/formation/cmd/internal/protocol/text/usererr"
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/fogvm/confidential/custody"
@@ -43,7 +44,7 @@ const (
 	// KeeperPatience is how long a ship waits for the last key keepers once most have the key.
 	KeeperPatience = 20 * time.Second
 	// maxRequests limits the requests of one node in one round.
-	maxRequests = 2*crdt.MaxReplicas + 2
+	maxRequests = 2*appspec.MaxReplicas + 2
 )
 
 // keyHolder is the state of the owner's answers for one instance.
@@ -267,7 +268,7 @@ func informHolder(ctx context.Context, c *client.Client, i api.Instance, reports
 }
 
 // addFirstRevocationLists signs the lists of the hosts into a grant that has none, before it judges any evidence.
-func addFirstRevocationLists(ctx context.Context, c *client.Client, i api.Instance, g *crdt.Grant, reports map[stmt.Key]api.KeyRequests) error {
+func addFirstRevocationLists(ctx context.Context, c *client.Client, i api.Instance, g *appspec.Grant, reports map[stmt.Key]api.KeyRequests) error {
 	if _, isTask := appinfo.TaskOf(i.Spec.Env, i.Spec.Labels); isTask || g.Simulated || len(g.RevocationLists) > 0 {
 		return nil
 	}
@@ -279,7 +280,7 @@ func addFirstRevocationLists(ctx context.Context, c *client.Client, i api.Instan
 	if err != nil || len(next.RevocationLists) == 0 {
 		return err
 	}
-	return edit.Spec(ctx, c, i, func(s *crdt.Spec) {
+	return edit.Spec(ctx, c, i, func(s *appspec.Spec) {
 		s.Grant = new(*s.Grant)
 		s.Grant.Time, s.Grant.RevocationLists = next.Time, next.RevocationLists
 	})

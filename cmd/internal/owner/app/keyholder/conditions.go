@@ -18,7 +18,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/protocol/text/advice"
 	"github.com/formthefog/formation/cmd/internal/protocol/text/progress"
 	"github.com/formthefog/formation/cmd/internal/protocol/text/usererr"
-	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/fogvm/confidential/attest/hardware"
 	"github.com/formthefog/formation/internal/codes"
@@ -28,7 +28,7 @@ import (
 // may be away.
 
 // CheckGrantChange compares new conditions with the hosts and the owner's instances. before is zero for a new instance.
-func CheckGrantChange(ctx context.Context, c *client.Client, before, after crdt.Spec, i api.Instance) error {
+func CheckGrantChange(ctx context.Context, c *client.Client, before, after appspec.Spec, i api.Instance) error {
 	if after.Grant == nil {
 		return nil
 	}
@@ -60,7 +60,7 @@ func CheckGrantChange(ctx context.Context, c *client.Client, before, after crdt.
 
 // checkProcessors refuses a grant that shuts out a replica's host, or all hosts, unless the instance is stopped. It
 // warns about other hosts. Placement knows nothing of processors, so such a replica would wait on its host for ever.
-func checkProcessors(ctx context.Context, c *client.Client, was *crdt.Grant, after crdt.Spec, i api.Instance) error {
+func checkProcessors(ctx context.Context, c *client.Client, was *appspec.Grant, after appspec.Spec, i api.Instance) error {
 	hosts, err := hosting.Load(ctx, c, after)
 	if err != nil {
 		return err
@@ -88,7 +88,7 @@ func checkProcessors(ctx context.Context, c *client.Client, was *crdt.Grant, aft
 	}
 	list := strings.Join(refusals, "\n")
 	switch {
-	case i.Desired.Phase != string(crdt.PhaseStopped) && (losesReplica || losesHost && accepted == 0):
+	case i.Desired.Phase != string(appspec.PhaseStopped) && (losesReplica || losesHost && accepted == 0):
 		return usererr.Errorf(api.ExitFailed, "with these conditions, %s could not start again on its hosts; nothing was changed\n%s", i.Name, list).
 			Hint("correct --chip or --min-firmware, or name other hosts with --on").
 			Hint("to change them before the hosts meet them, first run: {form stop %s}", i.Name)
@@ -125,7 +125,7 @@ func conditionsHint(name string) advice.Text {
 }
 
 // WithRevocationLists is [grant.Refresh] with this machine's cache of the vendor's lists.
-func WithRevocationLists(c *client.Client, g *crdt.Grant, offered [][]byte) (_ *crdt.Grant, isCurrent bool, _ error) {
+func WithRevocationLists(c *client.Client, g *appspec.Grant, offered [][]byte) (_ *appspec.Grant, isCurrent bool, _ error) {
 	vendor := hardware.Cache{Dir: filepath.Join(c.Memory().Dir, "amd")}
 	if c.Memory().Dir == "" {
 		dir, err := os.MkdirTemp("", "form-amd-")

@@ -11,6 +11,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/protocol/appinfo"
 	"github.com/formthefog/formation/cmd/internal/protocol/text/usererr"
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/fogvm/confidential/custody"
 )
@@ -18,7 +19,7 @@ import (
 // A guest refuses an old or empty disk only if it learns of a later mark, and a node can withhold marks.
 
 // countVoters returns how many of an instance's voters have reported, and whether a guest can rely on their marks.
-func countVoters(s crdt.Spec, reports map[stmt.Key]api.KeyRequests) (n int, isEnough bool) {
+func countVoters(s appspec.Spec, reports map[stmt.Key]api.KeyRequests) (n int, isEnough bool) {
 	replied := slices.DeleteFunc(slices.Clone(s.Voters), func(k stmt.Key) bool { _, has := reports[k]; return !has })
 	return len(replied), !s.HasCopies() || len(s.Voters) == 0 || 2*len(replied) > len(s.Voters)
 }
@@ -67,7 +68,7 @@ func RequireMarkedData(ctx context.Context, c *client.Client, i api.Instance, re
 		if s, _ := v.Instance(i.ID); !grant.RequireMarkedData(&s, marks) {
 			return false, nil
 		}
-		err = edit.Spec(ctx, c, i, func(s *crdt.Spec) { isSigned = grant.RequireMarkedData(s, marks) })
+		err = edit.Spec(ctx, c, i, func(s *appspec.Spec) { isSigned = grant.RequireMarkedData(s, marks) })
 	}
 	if err != nil && ctx.Err() == nil {
 		return false, usererr.Errorf(client.ExitCode(err), "%s runs, but form could not sign that it has data, so its hosts could still start it with empty volumes: %w", i.Name, err).
@@ -101,5 +102,5 @@ func SlotsRefusingDisks(i api.Instance, slot int) (slots []int, err error) {
 // AcceptDisks lets the guests of some slots use the disks that their hosts give them next, even older or empty ones.
 func AcceptDisks(ctx context.Context, c *client.Client, i api.Instance, slots []int) error {
 	AcceptAnyDisk(c, i.ID, slots...)
-	return edit.Spec(ctx, c, i, func(s *crdt.Spec) { grant.AllowEmpty(s, slots...) })
+	return edit.Spec(ctx, c, i, func(s *appspec.Spec) { grant.AllowEmpty(s, slots...) })
 }

@@ -19,6 +19,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/protocol/text/progress"
 	"github.com/formthefog/formation/cmd/internal/protocol/text/usererr"
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/names"
 	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/fogvm/guestwire"
@@ -27,7 +28,7 @@ import (
 
 // Stop stops an instance's VMs and keeps their disks.
 func Stop(ctx context.Context, c *client.Client, i api.Instance) error {
-	return edit.Spec(ctx, c, i, func(s *crdt.Spec) { setRunning(ctx, s, i, false) })
+	return edit.Spec(ctx, c, i, func(s *appspec.Spec) { setRunning(ctx, s, i, false) })
 }
 
 // Start starts a stopped instance. For one that is not stopped, it ends the waits that only the owner
@@ -37,10 +38,10 @@ func Start(ctx context.Context, c *client.Client, i api.Instance) error {
 		return err
 	}
 	e := edit.Edit{Restarts: i.HasCode(codes.SwitchedOff)} // its spec is running already, so only this tells its node
-	return edit.SignNext(ctx, c, i, e.WithSecrets(func(s *crdt.Spec, have []crdt.Secret) {
-		if s.Phase != crdt.PhaseStopped {
-			maps.DeleteFunc(s.Restores, func(slot int, r crdt.Restore) bool { return r == appinfo.NotBegun || isFutile(r, i, slot) })
-			edit.UpdateHold(s, have, []edit.Secret{{Name: crdt.UnknownSecrets}})
+	return edit.SignNext(ctx, c, i, e.WithSecrets(func(s *appspec.Spec, have []crdt.Secret) {
+		if s.Phase != appspec.PhaseStopped {
+			maps.DeleteFunc(s.Restores, func(slot int, r appspec.Restore) bool { return r == appinfo.NotBegun || isFutile(r, i, slot) })
+			edit.UpdateHold(s, have, []edit.Secret{{Name: appspec.UnknownSecrets}})
 			edit.DropRestoresLabel(s)
 		}
 		setRunning(ctx, s, i, true)
@@ -50,7 +51,7 @@ func Start(ctx context.Context, c *client.Client, i api.Instance) error {
 
 // supplyIdleReplicas lets replicas start although the caller does not wait for them. It fails if they may not.
 func supplyIdleReplicas(ctx context.Context, c *client.Client, i api.Instance) error {
-	if i.Expired || i.Desired.Phase != string(crdt.PhaseStopped) && !i.HasCode(codes.AwaitsSecrets) {
+	if i.Expired || i.Desired.Phase != string(appspec.PhaseStopped) && !i.HasCode(codes.AwaitsSecrets) {
 		return edit.RefuseExpired(i)
 	}
 	return secrets.Supply(ctx, c, i)
@@ -69,7 +70,7 @@ func RestartVMs(ctx context.Context, c *client.Client, i api.Instance) error {
 	if err := supplyIdleReplicas(ctx, c, i); err != nil {
 		return err
 	}
-	return edit.SignNext(ctx, c, i, edit.Edit{Restarts: true, Check: edit.RequireTrustedServing}.WithSecrets(func(s *crdt.Spec, have []crdt.Secret) {
+	return edit.SignNext(ctx, c, i, edit.Edit{Restarts: true, Check: edit.RequireTrustedServing}.WithSecrets(func(s *appspec.Spec, have []crdt.Secret) {
 		setRunning(ctx, s, i, true)
 		edit.UpdateHold(s, have, nil)
 		edit.WarnHeld(ctx, i, edit.NamesNotIn(s.HeldFor, have))
@@ -87,7 +88,7 @@ func Scale(ctx context.Context, c *client.Client, i api.Instance, replicas int) 
 // ScaleWithSeparateData is Scale for an owner who accepts that each replica has its own data.
 func ScaleWithSeparateData(ctx context.Context, c *client.Client, i api.Instance, replicas int) error {
 	client.NoteWholeVM(ctx, i)
-	return edit.Spec(ctx, c, i, func(s *crdt.Spec) { s.Replicas = replicas })
+	return edit.Spec(ctx, c, i, func(s *appspec.Spec) { s.Replicas = replicas })
 }
 
 // CheckResize refuses a new size while the latest release is undone. A size is part of the pack, so the nodes would
@@ -125,7 +126,7 @@ func Delete(ctx context.Context, c *client.Client, list ...api.Instance) (delete
 
 // isFutile reports whether a restore can no longer happen: its replica runs on without it, or waits for required data
 // that its node lacks.
-func isFutile(order crdt.Restore, i api.Instance, slot int) bool {
+func isFutile(order appspec.Restore, i api.Instance, slot int) bool {
 	return slices.ContainsFunc(i.Replicas, func(r api.Replica) bool {
 		return r.Slot == slot && appinfo.HoldsSlot(r) && r.Generation >= i.Generation &&
 			((order.Command == "" || order.Required) && r.Code == codes.AwaitsData || appinfo.RunsWithoutRestore(i, r))
@@ -133,7 +134,7 @@ func isFutile(order crdt.Restore, i api.Instance, slot int) bool {
 }
 
 // setRunning stops or starts what i names: an instance, or one service of it.
-func setRunning(ctx context.Context, s *crdt.Spec, i api.Instance, running bool) {
+func setRunning(ctx context.Context, s *appspec.Spec, i api.Instance, running bool) {
 	before := appinfo.ListStoppedServices(s.Env)
 	var stopped []string
 	all := names.Services(s.Name, s.Env)
@@ -143,10 +144,10 @@ func setRunning(ctx context.Context, s *crdt.Spec, i api.Instance, running bool)
 		}
 	}
 	s.Paused = false
-	wasStopped := s.Phase == crdt.PhaseStopped
-	s.Phase = crdt.PhaseRunning
+	wasStopped := s.Phase == appspec.PhaseStopped
+	s.Phase = appspec.PhaseRunning
 	if !running && (wasStopped || i.Service == "" || len(stopped) == len(all)) {
-		s.Phase, stopped = crdt.PhaseStopped, nil
+		s.Phase, stopped = appspec.PhaseStopped, nil
 	}
 	switch {
 	case slices.Equal(stopped, before):
@@ -159,7 +160,7 @@ func setRunning(ctx context.Context, s *crdt.Spec, i api.Instance, running bool)
 	default:
 		s.Env = client.Edits{Set: map[string]string{guestwire.StoppedVariable: strings.Join(stopped, ",")}}.ApplyTo(s.Env)
 	}
-	if s.Phase == crdt.PhaseRunning && i.Service != "" {
+	if s.Phase == appspec.PhaseRunning && i.Service != "" {
 		progress.Note(ctx, client.KindSharedVM, "the services that share the VM of %s restart", i.Name)
 	}
 }

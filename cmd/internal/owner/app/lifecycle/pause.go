@@ -9,7 +9,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/owner/conn/client"
 	"github.com/formthefog/formation/cmd/internal/protocol/api"
 	"github.com/formthefog/formation/cmd/internal/protocol/text/usererr"
-	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 )
 
 // pauseTimeout is ample for a host to save a guest's memory.
@@ -23,7 +23,7 @@ func AwaitPaused(ctx context.Context, c *client.Client, i api.Instance) error {
 		live := slices.DeleteFunc(slices.Clone(i.Replicas), func(r api.Replica) bool { return r.Live == "dead" })
 		lags := func(r api.Replica) bool { return r.Generation < i.Generation && r.Undone == "" || !r.Asleep }
 		switch {
-		case i.Desired.Phase == string(crdt.PhaseStopped):
+		case i.Desired.Phase == string(appspec.PhaseStopped):
 			return true, nil
 		case i.Generation >= signed && !i.Spec.Paused:
 			return false, usererr.Errorf(api.ExitFailed, "%s is not paused, because another call has resumed it", i.Name)

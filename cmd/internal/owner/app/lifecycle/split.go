@@ -10,13 +10,14 @@ import (
 	"github.com/formthefog/formation/cmd/internal/protocol/appinfo"
 	"github.com/formthefog/formation/cmd/internal/protocol/text/usererr"
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/internal/codes"
 )
 
 // RefuseSplit fails if an instance has one replica with data, and would get further ones with data of their own.
 // partition is its contract afterwards.
 func RefuseSplit(ctx context.Context, c *client.Client, i api.Instance, replicas int, partition string) error {
-	if appinfo.CountWantedSlots(i) != 1 || replicas <= 1 || partition == crdt.PartitionFence { // under fence, only one replica runs
+	if appinfo.CountWantedSlots(i) != 1 || replicas <= 1 || partition == appspec.PartitionFence { // under fence, only one replica runs
 		return nil
 	}
 	hasData := func(r api.Replica) bool {

@@ -13,7 +13,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/protocol/api"
 	"github.com/formthefog/formation/cmd/internal/protocol/text/progress"
 	"github.com/formthefog/formation/cmd/internal/protocol/text/usererr"
-	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/names"
 	"github.com/formthefog/formation/crdt/reach"
 	"github.com/formthefog/formation/crdt/stmt"
@@ -52,7 +52,7 @@ func ForRestore(ctx context.Context, domains []string, source, name string) Edit
 }
 
 // listOthers returns the owner's other instances, without the rules that they are about to lose or set again.
-func (e Edit) listOthers(id string, mine []crdt.Spec) (others []crdt.Spec) {
+func (e Edit) listOthers(id string, mine []appspec.Spec) (others []appspec.Spec) {
 	for _, s := range mine {
 		if slices.Contains(e.Rewritten, s.ID) {
 			s.Domains = slices.DeleteFunc(slices.Clone(s.Domains), func(text string) bool { r, _ := domain.Parse(text); return r.FromFile })
@@ -66,7 +66,7 @@ func (e Edit) listOthers(id string, mine []crdt.Spec) (others []crdt.Spec) {
 
 // Apply returns the new value of spec.Domains. spec has the release that will run, and mine are all instances
 // of its owner.
-func (e Edit) Apply(ctx context.Context, spec crdt.Spec, mine []crdt.Spec) ([]string, error) {
+func (e Edit) Apply(ctx context.Context, spec appspec.Spec, mine []appspec.Spec) ([]string, error) {
 	for _, address := range e.Remove {
 		spec.Domains = reach.ForgetFormerDomain(spec.Domains, address)
 	}
@@ -125,8 +125,8 @@ func (e Edit) Apply(ctx context.Context, spec crdt.Spec, mine []crdt.Spec) ([]st
 }
 
 type draft struct {
-	spec   *crdt.Spec
-	others []crdt.Spec
+	spec   *appspec.Spec
+	others []appspec.Spec
 	rules  []domain.Rule
 }
 
@@ -204,8 +204,8 @@ func (d *draft) encodeRules() (out []string, err error) {
 		}
 	}
 	encoded, err := stmt.Marshal(out)
-	if count := len(reach.CurrentDomains(out)); err == nil && (count > domain.MaxRules || len(encoded) > crdt.MaxValue) {
-		return nil, usererr.Errorf(api.ExitUsage, "%s would have %d domains in %d bytes; the limits are %d and %d", d.spec.Name, count, len(encoded), domain.MaxRules, crdt.MaxValue).
+	if count := len(reach.CurrentDomains(out)); err == nil && (count > domain.MaxRules || len(encoded) > appspec.MaxValue) {
+		return nil, usererr.Errorf(api.ExitUsage, "%s would have %d domains in %d bytes; the limits are %d and %d", d.spec.Name, count, len(encoded), domain.MaxRules, appspec.MaxValue).
 			Hint("see which it has: {form domain ls %s}", d.spec.Name)
 	}
 	return out, err

@@ -7,13 +7,13 @@ import (
 	"testing"
 
 	"github.com/formthefog/formation/cmd/internal/protocol/text/progress"
-	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/internal/domain"
 )
 
 func rules(texts ...string) []domain.Rule { return domain.Rules(texts) }
 
-var other = crdt.Spec{ID: "other", Name: "blog", Domains: []string{"blog.test file", "back.test redirect=new.test"}}
+var other = appspec.Spec{ID: "other", Name: "blog", Domains: []string{"blog.test file", "back.test redirect=new.test"}}
 
 func TestEdits(t *testing.T) {
 	has := []string{"command.test hsts", "file.test file"}
@@ -31,32 +31,32 @@ func TestEdits(t *testing.T) {
 		"a clone":   {ForRestore(t.Context(), []string{"saved.test"}, "source", "web"), has},
 		"a removal": {Edit{Remove: []string{"command.test"}}, has[1:]},
 	} {
-		spec := crdt.Spec{ID: "i", Name: "web", Expose: []string{"80/tcp"}, Domains: has}
-		if got, err := c.Apply(t.Context(), spec, []crdt.Spec{spec, other}); err != nil || !slices.Equal(got, c.want) {
+		spec := appspec.Spec{ID: "i", Name: "web", Expose: []string{"80/tcp"}, Domains: has}
+		if got, err := c.Apply(t.Context(), spec, []appspec.Spec{spec, other}); err != nil || !slices.Equal(got, c.want) {
 			t.Errorf("%s: got %q, %v; want %q", name, got, err, c.want)
 		}
 	}
 }
 
 func TestRefusals(t *testing.T) {
-	plain := crdt.Spec{Name: "web", Expose: []string{"80/tcp public"}}
+	plain := appspec.Spec{Name: "web", Expose: []string{"80/tcp public"}}
 	confidential, full := plain, plain
-	confidential.Grant = &crdt.Grant{}
+	confidential.Grant = &appspec.Grant{}
 	for n := range domain.MaxRules {
 		full.Domains = append(full.Domains, fmt.Sprintf("h%d.test", n))
 	}
 	for _, c := range []struct {
-		spec       crdt.Spec
+		spec       appspec.Spec
 		rule, want string
 	}{
 		{plain, "blog.test", "belongs to your instance blog"},
 		{plain, "new.test redirect=back.test", "redirects back"},
-		{crdt.Spec{Expose: []string{"81/tcp", "82/tcp"}}, "new.test", "several and no usual one"},
+		{appspec.Spec{Expose: []string{"81/tcp", "82/tcp"}}, "new.test", "several and no usual one"},
 		{full, "new.test", "the limits are"},
 		{confidential, "new.test/api", "cannot have a path"},
 		{confidential, "new.test hsts", "cannot have HSTS"},
 	} {
-		if _, err := (Edit{Set: rules(c.rule)}).Apply(t.Context(), c.spec, []crdt.Spec{other}); err == nil || !strings.Contains(err.Error(), c.want) {
+		if _, err := (Edit{Set: rules(c.rule)}).Apply(t.Context(), c.spec, []appspec.Spec{other}); err == nil || !strings.Contains(err.Error(), c.want) {
 			t.Errorf("%s: got %v, want %q", c.rule, err, c.want)
 		}
 	}
@@ -77,7 +77,7 @@ func TestAMoveKeepsTheOptionsThatAreNotNamed(t *testing.T) {
 }
 
 // listenTo applies an edit, and returns its notes and warnings.
-func listenTo(t *testing.T, e Edit, spec crdt.Spec) (said string) {
+func listenTo(t *testing.T, e Edit, spec appspec.Spec) (said string) {
 	t.Helper()
 	if _, err := e.Apply(progress.WithObserver(t.Context(), func(e progress.Event) { said += e.Text }), spec, nil); err != nil {
 		t.Fatal(err)
@@ -86,7 +86,7 @@ func listenTo(t *testing.T, e Edit, spec crdt.Spec) (said string) {
 }
 
 func TestAReplacementNamesTheOptionsThatItDrops(t *testing.T) {
-	spec := crdt.Spec{Name: "web", Expose: []string{"80/tcp"}, Domains: []string{"a.test port=81 hsts file"}}
+	spec := appspec.Spec{Name: "web", Expose: []string{"80/tcp"}, Domains: []string{"a.test port=81 hsts file"}}
 	for rule, want := range map[string]string{
 		"a.test":              "a.test loses these options: port=81 hsts",
 		"a.test port=82":      "a.test loses these options: hsts",

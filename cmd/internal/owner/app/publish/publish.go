@@ -24,6 +24,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/protocol/text/progress"
 	"github.com/formthefog/formation/cmd/internal/protocol/text/usererr"
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/store"
 )
@@ -251,7 +252,7 @@ func explainRefusedPack(ctx context.Context, c *client.Client, owner stmt.Key, e
 	}
 	e := usererr.Errorf(api.ExitNotAllowed, "node %s refuses the pack, so nothing was published: %w", c.NodeName(ctx, client.PeerKey(entry)), err)
 	isPublic := slices.ContainsFunc(members, func(m api.Member) bool { return m.Key == owner && m.Budget > 0 })
-	for _, key := range hosting.AcceptingNodes(nodes, crdt.Spec{Owner: owner, OwnerIsPublic: isPublic}, client.PeerKey(entry)) {
+	for _, key := range hosting.AcceptingNodes(nodes, appspec.Spec{Owner: owner, OwnerIsPublic: isPublic}, client.PeerKey(entry)) {
 		if n := nodes[slices.IndexFunc(nodes, func(n api.Node) bool { return n.Key == key })]; len(n.Addrs) > 0 && n.Live != "dead" {
 			return e.Hint("node %s accepts your packs; to publish there, repeat the command with --peer %s", c.NodeName(ctx, key), n.Addrs[0])
 		}

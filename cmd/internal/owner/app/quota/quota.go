@@ -6,7 +6,7 @@ import (
 	"slices"
 
 	"github.com/formthefog/formation/cmd/internal/protocol/api"
-	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/diskquota"
 	"github.com/formthefog/formation/crdt/place"
 )
@@ -30,7 +30,7 @@ type replica struct {
 
 // Predict returns the effect of next on an owner with these instances, in a swarm of so many nodes. A diskLimit of 0
 // is none.
-func Predict(diskLimit uint64, instances []api.Instance, next crdt.Spec, nodes int) (e Effect) {
+func Predict(diskLimit uint64, instances []api.Instance, next appspec.Spec, nodes int) (e Effect) {
 	var all []replica
 	if !slices.ContainsFunc(instances, func(i api.Instance) bool { return i.ID == next.ID }) {
 		instances = append(slices.Clip(instances), api.Instance{ID: next.ID})
@@ -38,7 +38,7 @@ func Predict(diskLimit uint64, instances []api.Instance, next crdt.Spec, nodes i
 	for _, i := range instances {
 		s := next
 		if i.ID != next.ID {
-			s = crdt.Spec{Name: i.Name, Replicas: i.Desired.Replicas, VCPU: i.Spec.VCPU, MemoryBytes: i.Spec.MemoryBytes, DiskBytes: i.Spec.DiskBytes}
+			s = appspec.Spec{Name: i.Name, Replicas: i.Desired.Replicas, VCPU: i.Spec.VCPU, MemoryBytes: i.Spec.MemoryBytes, DiskBytes: i.Spec.DiskBytes}
 		}
 		list, need := listReplicas(i, s, i.ID == next.ID), place.Need(s)
 		e.Needs.Instances += min(1, len(list))
@@ -81,7 +81,7 @@ func Predict(diskLimit uint64, instances []api.Instance, next crdt.Spec, nodes i
 }
 
 // listReplicas returns all slots of a changed instance, and of another only those that nodes have claimed.
-func listReplicas(i api.Instance, s crdt.Spec, isChanged bool) (list []replica) {
+func listReplicas(i api.Instance, s appspec.Spec, isChanged bool) (list []replica) {
 	for slot := range s.Replicas {
 		p, _ := i.ProtectionOf(slot)
 		r := replica{diskquota.Replica{Asks: place.Need(s).Disk, IsNew: true, Standbys: len(p.Copies), WantedStandbys: p.Wanted}, s.Name, isChanged}

@@ -14,6 +14,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/protocol/nodelabel"
 	"github.com/formthefog/formation/cmd/internal/protocol/text/phrase"
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/crdt/reach"
 	"github.com/formthefog/formation/crdt/stmt"
@@ -34,7 +35,7 @@ type nodeFacts struct {
 }
 
 // loadNodeFacts leaves the disks out. v has the owner's statements.
-func loadNodeFacts(ctx context.Context, c *client.Client, v *crdt.View, spec crdt.Spec, i api.Instance) (f nodeFacts, err error) {
+func loadNodeFacts(ctx context.Context, c *client.Client, v *crdt.View, spec appspec.Spec, i api.Instance) (f nodeFacts, err error) {
 	var claims [][]byte // only these have the standbys' statements
 	if i.ID != "" {
 		if claims, err = c.API().ClaimStatements(ctx, i.ID); err != nil {
@@ -158,7 +159,7 @@ func (f nodeFacts) describe(n api.Node, keepers SecretKeepers) Reader {
 	}
 	canGet := add(len(f.secrets) > 0 && !hasSecrets && (isPresent || votes || hasPack && mayBeHost), false, canGetSecrets, nil, []string{PartSecrets})
 	// The pack is the only trace of a former standby that the connected node does not remember.
-	add(false, canGet && hasPack && arePassedOn && !isRemembered && (spec.Replicas == 1 || spec.Partition == crdt.PartitionFence), mayHaveHad, []string{PartSecrets}, nil)
+	add(false, canGet && hasPack && arePassedOn && !isRemembered && (spec.Replicas == 1 || spec.Partition == appspec.PartitionFence), mayHaveHad, []string{PartSecrets}, nil)
 	r.isFormer = !hasDataNow && hasData(r.Reads)
 	_, isIngress := n.Labels[nodelabel.Ingress]
 	add(false, isIngress && len(reach.IngressPorts(&spec)) > 0 && plan.ServesSite(n.Labels, &spec), "is an ingress, "+seesTraffic, []string{PartTraffic}, nil)
@@ -199,7 +200,7 @@ func futureHosts(hosts hosting.List, root stmt.Key) (out []Reader) {
 }
 
 // limitReaders corrects the readers of a confidential instance, whose nodes have only ciphertext.
-func limitReaders(readers []Reader, spec crdt.Spec, isLocked bool) []Reader {
+func limitReaders(readers []Reader, spec appspec.Spec, isLocked bool) []Reader {
 	if spec.Grant == nil {
 		return readers
 	}

@@ -17,6 +17,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/protocol/appinfo"
 	"github.com/formthefog/formation/cmd/internal/protocol/packproof"
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/stmt"
 )
 
@@ -153,7 +154,7 @@ func FindAudience(ctx context.Context, c *client.Client, i api.Instance) (a Audi
 }
 
 // ListForSpec lists the readers that an instance has with this spec. v has the owner's statements.
-func ListForSpec(ctx context.Context, c *client.Client, v *crdt.View, spec crdt.Spec, i api.Instance, disks []client.NodeDisk, isLocked bool) ([]Reader, error) {
+func ListForSpec(ctx context.Context, c *client.Client, v *crdt.View, spec appspec.Spec, i api.Instance, disks []client.NodeDisk, isLocked bool) ([]Reader, error) {
 	facts, err := loadNodeFacts(ctx, c, v, spec, i)
 	if err != nil {
 		return nil, err
@@ -162,7 +163,7 @@ func ListForSpec(ctx context.Context, c *client.Client, v *crdt.View, spec crdt.
 	return listReadersFrom(ctx, c, v, spec, facts, isLocked)
 }
 
-func listReadersFrom(ctx context.Context, c *client.Client, v *crdt.View, spec crdt.Spec, facts nodeFacts, isLocked bool) ([]Reader, error) {
+func listReadersFrom(ctx context.Context, c *client.Client, v *crdt.View, spec appspec.Spec, facts nodeFacts, isLocked bool) ([]Reader, error) {
 	nodes := facts.listReaders()
 	for n := range nodes {
 		nodes[n].Name = c.NodeName(ctx, nodes[n].Key)
@@ -176,15 +177,15 @@ func listReadersFrom(ctx context.Context, c *client.Client, v *crdt.View, spec c
 	return slices.Concat(out, backupReaders(spec), public), nil
 }
 
-func backupReaders(spec crdt.Spec) []Reader {
-	if spec.Backups == (crdt.Backups{}) {
+func backupReaders(spec appspec.Spec) []Reader {
+	if spec.Backups == (appspec.Backups{}) {
 		return nil
 	}
 	return []Reader{Reader{Kind: ReaderBackups, Why: "stores its backups, which only the owner's key decrypts; sees their sizes and times"}.reading(nil, nil)}
 }
 
 // publicReaders lists what all members can read, and what the owner has opened to the world.
-func publicReaders(ctx context.Context, c *client.Client, spec crdt.Spec) (out []Reader, err error) {
+func publicReaders(ctx context.Context, c *client.Client, spec appspec.Spec) (out []Reader, err error) {
 	self, err := c.API().Node(ctx)
 	if err != nil {
 		return nil, err
@@ -220,7 +221,7 @@ func publicReaders(ctx context.Context, c *client.Client, spec crdt.Spec) (out [
 }
 
 // ListKeys returns the devices and other keys that can read an instance.
-func ListKeys(devices []crdt.Device, s crdt.Spec) (out []Reader) {
+func ListKeys(devices []crdt.Device, s appspec.Spec) (out []Reader) {
 	forReading := []string{PartLogs, PartFiles, PartSettings}
 	for _, d := range devices {
 		r := Reader{Kind: ReaderKey, Key: d.Key, Name: d.Name}

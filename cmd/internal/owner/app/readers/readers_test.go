@@ -12,11 +12,12 @@ import (
 	"github.com/formthefog/formation/cmd/internal/protocol/api"
 	"github.com/formthefog/formation/cmd/internal/protocol/history"
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/stmt"
 )
 
 func TestAKeyWithAllScopesIsNotDescribedAsTheOwner(t *testing.T) {
-	got := ListKeys([]crdt.Device{{May: crdt.ScopeAll}}, crdt.Spec{Name: "web"})
+	got := ListKeys([]crdt.Device{{May: crdt.ScopeAll}}, appspec.Spec{Name: "web"})
 	if len(got) != 1 || !got[0].Secrets || got[0].Why != "may deploy it, run commands in it, and read its volumes" {
 		t.Errorf("the readers are %+v", got)
 	}
@@ -24,7 +25,7 @@ func TestAKeyWithAllScopesIsNotDescribedAsTheOwner(t *testing.T) {
 
 func TestADelegateThatIsNoKeyOfTheOwnerIsAReader(t *testing.T) {
 	ci, partner := stmt.KeyOf(clienttest.Key(7)), stmt.KeyOf(clienttest.Key(8))
-	got := ListKeys([]crdt.Device{{Key: ci, May: crdt.ScopeDeploy + "web"}}, crdt.Spec{Name: "web", Delegates: []stmt.Key{ci, partner}})
+	got := ListKeys([]crdt.Device{{Key: ci, May: crdt.ScopeDeploy + "web"}}, appspec.Spec{Name: "web", Delegates: []stmt.Key{ci, partner}})
 	if len(got) != 2 || got[1].Kind != ReaderDelegate || got[1].Key != partner || !got[1].Secrets || slices.Contains(got[1].Reads, PartSecrets) {
 		t.Errorf("the readers are %+v", got)
 	}
@@ -91,16 +92,16 @@ func TestTheSummaryNamesWhoCanReadTheData(t *testing.T) {
 	}
 	const plain = "You, the operator of berlin and 1 limited key can read the data of web. It is also within the reach of the operator of paris."
 	for name, c := range map[string]struct {
-		grant    *crdt.Grant
+		grant    *appspec.Grant
 		isLocked bool
 		want     string
 	}{
 		"ordinary":     {nil, false, plain},
-		"UNPROTECTED":  {&crdt.Grant{Simulated: true}, false, plain},
-		"confidential": {&crdt.Grant{}, false, "You and 1 limited key can read the data of web."},
-		"locked":       {&crdt.Grant{}, true, "Only you can read the data of web."},
+		"UNPROTECTED":  {&appspec.Grant{Simulated: true}, false, plain},
+		"confidential": {&appspec.Grant{}, false, "You and 1 limited key can read the data of web."},
+		"locked":       {&appspec.Grant{}, true, "Only you can read the data of web."},
 	} {
-		spec := crdt.Spec{Name: "web", Owner: owner, Grant: c.grant}
+		spec := appspec.Spec{Name: "web", Owner: owner, Grant: c.grant}
 		readers := limitReaders(parties(), spec, c.isLocked)
 		if got := summarizeReaders(Audience{Readers: readers, IsOwner: true}, spec); got != c.want {
 			t.Errorf("%s: %s", name, got)

@@ -9,6 +9,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/protocol/api"
 	"github.com/formthefog/formation/cmd/internal/protocol/appinfo"
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/internal/codes"
@@ -85,7 +86,7 @@ func (f nodeFacts) listStandbys() []stmt.Key {
 		Dead: map[stmt.Key]time.Duration{},
 	}
 	isHost := map[stmt.Key]bool{}
-	now.MayRun = func(_ *crdt.Spec, node stmt.Key) bool { return isHost[node] }
+	now.MayRun = func(_ *appspec.Spec, node stmt.Key) bool { return isHost[node] }
 	before := now
 	before.Dead = nil
 	for _, n := range slices.SortedFunc(slices.Values(f.hosts.Nodes), func(a, b api.Node) int { return a.Key.Compare(b.Key) }) {

@@ -17,6 +17,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/protocol/appinfo"
 	"github.com/formthefog/formation/cmd/internal/protocol/history"
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/internal/codes"
 )
@@ -63,7 +64,7 @@ func TestTheSpareOfASingleReplicaHasItsSecrets(t *testing.T) {
 		t.Errorf("after the spare's death, %q read it; want %q", got, want)
 	}
 
-	must(t, edit.Spec(t.Context(), c, i, func(s *crdt.Spec) { s.Replicas = 2 }))
+	must(t, edit.Spec(t.Context(), c, i, func(s *appspec.Spec) { s.Replicas = 2 }))
 	if got := secretReaders(t, c, i); !slices.Equal(got, want[:1]) {
 		t.Errorf("the spares of two replicas get no secrets, but %q read them", got)
 	}
@@ -73,7 +74,7 @@ func TestAFormerHostKnowsTheSecretsUntilTheyAreReplaced(t *testing.T) {
 	t.Parallel()
 	n := clienttest.NewNode(t)
 	c, i := n.Dial(), n.AddInstance("web")
-	must(t, edit.Spec(t.Context(), c, i, func(s *crdt.Spec) { s.Replicas = 3 }))
+	must(t, edit.Spec(t.Context(), c, i, func(s *appspec.Spec) { s.Replicas = 3 }))
 	host, former := n.Join("host", clienttest.Key(7)), n.Join("former", clienttest.Key(8))
 	host.Publish(i.ID, crdt.Claim{Generation: 1, Phase: crdt.ClaimRunning})
 	_, err := secrets.Set(t.Context(), c, i, "DB", []byte("tulip"), nil)
@@ -117,7 +118,7 @@ func TestAFormerHostMayHaveKeptWhatItHad(t *testing.T) {
 	t.Parallel()
 	n := clienttest.NewNode(t)
 	c, i := n.Dial(), n.AddInstance("web")
-	must(t, edit.Spec(t.Context(), c, i, func(s *crdt.Spec) { s.Replicas = 3 }))
+	must(t, edit.Spec(t.Context(), c, i, func(s *appspec.Spec) { s.Replicas = 3 }))
 	host, former := n.Join("host", clienttest.Key(7)), n.Join("former", clienttest.Key(8))
 	host.Publish(i.ID, crdt.Claim{Generation: 1, Phase: crdt.ClaimRunning})
 	_, err := secrets.Set(t.Context(), c, i, "DB", []byte("tulip"), nil)

@@ -6,7 +6,7 @@ import (
 	"strings"
 
 	"github.com/formthefog/formation/cmd/internal/protocol/text/phrase"
-	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 )
 
 // maxSummaryNodes is the most nodes that a summary names.
@@ -18,7 +18,7 @@ func hasData(parts []string) bool {
 }
 
 // summarizeReaders says who can read an instance's data.
-func summarizeReaders(a Audience, spec crdt.Spec) string {
+func summarizeReaders(a Audience, spec appspec.Spec) string {
 	var now, earlier, later []Reader
 	for _, r := range a.Readers {
 		if r.Key == spec.Owner {

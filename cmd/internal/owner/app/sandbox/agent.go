@@ -13,6 +13,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/owner/conn/client"
 	"github.com/formthefog/formation/cmd/internal/protocol/api"
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/fogvm/guestwire"
 	"github.com/formthefog/formation/fogvm/guestwire/sandboxwire"
 	"github.com/formthefog/formation/internal/wakeup"
@@ -69,7 +70,7 @@ func (s Sandbox) useAgent(ctx context.Context, c *client.Client, use func(net.Co
 }
 
 func mayReturn(i api.Instance) bool {
-	return !i.Spec.Paused && i.Desired.Phase != string(crdt.PhaseStopped) &&
+	return !i.Spec.Paused && i.Desired.Phase != string(appspec.PhaseStopped) &&
 		slices.ContainsFunc(i.Replicas, func(r api.Replica) bool { return r.Live != "dead" || len(r.Copies) > 0 })
 }
 

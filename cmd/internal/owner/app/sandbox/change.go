@@ -13,7 +13,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/owner/conn/client"
 	"github.com/formthefog/formation/cmd/internal/protocol/api"
 	"github.com/formthefog/formation/cmd/internal/protocol/text/usererr"
-	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/internal/codes"
 	"github.com/formthefog/formation/internal/fence"
 )
@@ -35,7 +35,7 @@ func (s *Sandbox) change(ctx context.Context, c *client.Client, mutate func(*San
 			}
 			return mutate(&next)
 		},
-		Change: func(spec *crdt.Spec) {
+		Change: func(spec *appspec.Spec) {
 			spec.Phase, spec.Paused, spec.Restart, spec.Unknown = next.Phase, next.Paused, next.Restart, next.Unknown
 			spec.SetFence(next.Fence)
 		},
@@ -130,7 +130,7 @@ func (s *Sandbox) Pause(ctx context.Context, c *client.Client, keepMemory bool) 
 // setPaused lifts the lifetime in the same change, because its end would drop the saved memory.
 func (s *Sandbox) setPaused(keepMemory bool) {
 	if s.Paused = keepMemory && !s.Fence.HasExpired(time.Now().Unix()); !s.Paused {
-		s.Phase = crdt.PhaseStopped
+		s.Phase = appspec.PhaseStopped
 	}
 	s.Fence.Expires = 0
 }
@@ -139,11 +139,11 @@ func (s *Sandbox) connect(ctx context.Context, c *client.Client, timeout time.Du
 	resumes := false
 	err := s.change(ctx, c, func(s *Sandbox) error {
 		if resumes = s.IsPaused(); resumes {
-			if s.Phase == crdt.PhaseStopped || s.hasEnded() && s.DropMemory {
+			if s.Phase == appspec.PhaseStopped || s.hasEnded() && s.DropMemory {
 				s.Restart++ // its VM may still run, and must lose its processes
 			}
 			// A resume that fails must not end in the deletion of the files, so the timeout begins only after it.
-			s.Phase, s.Paused, s.Fence.Expires = crdt.PhaseRunning, false, 0
+			s.Phase, s.Paused, s.Fence.Expires = appspec.PhaseRunning, false, 0
 		} else if !s.End().IsZero() && time.Until(s.End()) < timeout {
 			s.setTimeout(timeout)
 		}

@@ -21,7 +21,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/protocol/api"
 	"github.com/formthefog/formation/cmd/internal/protocol/text/progress"
 	"github.com/formthefog/formation/cmd/internal/protocol/text/usererr"
-	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/fogvm/guestwire/sandboxwire"
@@ -61,14 +61,14 @@ type Record struct {
 // Sandbox is the state of one sandbox at the time of a verb.
 type Sandbox struct {
 	Record
-	crdt.Spec
+	appspec.Spec
 	instance api.Instance
 }
 
 // End returns when the sandbox's time ends, or zero if it has no limit. A stop by form stop counts as a pause, because
 // it promises to keep the disks.
 func (s Sandbox) End() time.Time {
-	if s.Fence.Expires == 0 || s.Paused || s.Phase == crdt.PhaseStopped && !s.Started.IsZero() {
+	if s.Fence.Expires == 0 || s.Paused || s.Phase == appspec.PhaseStopped && !s.Started.IsZero() {
 		return time.Time{}
 	} else if s.AutoPause {
 		return time.Unix(s.Fence.Expires-pauseGrace, 0)
@@ -90,7 +90,7 @@ func (s Sandbox) hasEnded() bool { return !s.End().IsZero() && time.Now().After(
 func (s Sandbox) isVisible() bool { return !s.Started.IsZero() && (s.AutoPause || !s.hasEnded()) }
 
 // IsPaused reports whether the sandbox needs [Pool.Connect] to run again.
-func (s Sandbox) IsPaused() bool { return s.Paused || s.Phase == crdt.PhaseStopped || s.hasEnded() }
+func (s Sandbox) IsPaused() bool { return s.Paused || s.Phase == appspec.PhaseStopped || s.hasEnded() }
 
 func newRecordCipher(c *client.Client) (cipher.AEAD, error) {
 	owner, err := c.Key()
@@ -117,8 +117,8 @@ func (s *Sandbox) sealRecord(c *client.Client) error {
 		return err
 	}
 	raw, err := stmt.Marshal(aead.Seal(nil, nil, plain, []byte(s.Name)))
-	if len(raw) > crdt.MaxValue {
-		return usererr.Errorf(api.ExitUsage, "the sandbox's metadata is %d bytes too long", len(raw)-crdt.MaxValue).Hint("put large values into a file")
+	if len(raw) > appspec.MaxValue {
+		return usererr.Errorf(api.ExitUsage, "the sandbox's metadata is %d bytes too long", len(raw)-appspec.MaxValue).Hint("put large values into a file")
 	}
 	unknown := map[string][]byte{}
 	maps.Copy(unknown, s.Unknown)
@@ -128,7 +128,7 @@ func (s *Sandbox) sealRecord(c *client.Client) error {
 
 // openSandbox returns ErrNotFound for the spec of anything else. Only the owner can seal a record, and nobody can add the label to
 // an existing instance.
-func openSandbox(c *client.Client, spec crdt.Spec, i api.Instance) (Sandbox, error) {
+func openSandbox(c *client.Client, spec appspec.Spec, i api.Instance) (Sandbox, error) {
 	aead, err := newRecordCipher(c)
 	if err != nil {
 		return Sandbox{}, err
@@ -173,7 +173,7 @@ func Find(ctx context.Context, c *client.Client, id string) (Sandbox, error) {
 	} else if client.ExitCode(err) != api.ExitNotFound {
 		return Sandbox{}, err
 	}
-	return Sandbox{}, cmp.Or(c.ConfirmGone(ctx, id, func(spec crdt.Spec) bool {
+	return Sandbox{}, cmp.Or(c.ConfirmGone(ctx, id, func(spec appspec.Spec) bool {
 		latest, err := openSandbox(c, spec, i)
 		return err == nil && latest.isVisible()
 	}), ErrNotFound)

@@ -15,7 +15,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/owner/conn/client"
 	"github.com/formthefog/formation/cmd/internal/owner/conn/client/clienttest"
 	"github.com/formthefog/formation/cmd/internal/protocol/api"
-	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/fogvm/guestwire"
@@ -34,10 +34,10 @@ func must(t *testing.T, err error) {
 }
 
 // addSandbox signs a sandbox. spoil may be nil, and changes it after its record is sealed.
-func addSandbox(t *testing.T, c *client.Client, name string, r Record, timeout time.Duration, spoil func(*crdt.Spec)) Sandbox {
+func addSandbox(t *testing.T, c *client.Client, name string, r Record, timeout time.Duration, spoil func(*appspec.Spec)) Sandbox {
 	t.Helper()
-	s := Sandbox{Record: r, Spec: crdt.Spec{
-		Name: name, Pack: clienttest.SomePack, Replicas: 1, Phase: crdt.PhaseRunning, VCPU: 1, MemoryBytes: 256 << 20, DiskBytes: 1 << 30,
+	s := Sandbox{Record: r, Spec: appspec.Spec{
+		Name: name, Pack: clienttest.SomePack, Replicas: 1, Phase: appspec.PhaseRunning, VCPU: 1, MemoryBytes: 256 << 20, DiskBytes: 1 << 30,
 		Labels: map[string]string{plan.TasksLabel: plan.TasksRun},
 	}}
 	s.SetFence(fence.Closed)
@@ -62,12 +62,12 @@ func addSandbox(t *testing.T, c *client.Client, name string, r Record, timeout t
 func TestNoVerbTouchesAnotherInstance(t *testing.T) {
 	n, ctx := clienttest.NewNode(t), t.Context()
 	c := n.Dial()
-	for name, spoil := range map[string]func(*crdt.Spec){
-		"no-record":     func(s *crdt.Spec) { s.Unknown = nil },
-		"no-label":      func(s *crdt.Spec) { delete(s.Labels, plan.TasksLabel) },
-		"copied-record": func(s *crdt.Spec) { s.Name += "-2" },
-		"builder":       func(s *crdt.Spec) { s.Env = map[string]string{guestwire.TaskVariable: "x"} },
-		"volumes":       func(s *crdt.Spec) { s.Labels[plan.VolumesLabel] = plan.VolumesKept },
+	for name, spoil := range map[string]func(*appspec.Spec){
+		"no-record":     func(s *appspec.Spec) { s.Unknown = nil },
+		"no-label":      func(s *appspec.Spec) { delete(s.Labels, plan.TasksLabel) },
+		"copied-record": func(s *appspec.Spec) { s.Name += "-2" },
+		"builder":       func(s *appspec.Spec) { s.Env = map[string]string{guestwire.TaskVariable: "x"} },
+		"volumes":       func(s *appspec.Spec) { s.Labels[plan.VolumesLabel] = plan.VolumesKept },
 	} {
 		addSandbox(t, c, name+"-expired", Record{Started: time.Now()}, -time.Hour, spoil)
 		s := addSandbox(t, c, name, Record{Started: time.Now()}, time.Hour, spoil)
@@ -92,7 +92,7 @@ func TestSweepDeletesOnlyWhatHasEnded(t *testing.T) {
 	addSandbox(t, c, "spare", Record{}, time.Hour, nil)
 	addSandbox(t, c, "old-spare", Record{}, -time.Hour, nil)
 	addSandbox(t, c, "pauses", Record{Started: time.Now(), AutoPause: true}, -time.Hour, nil)
-	addSandbox(t, c, "stopped", used, -time.Hour, func(s *crdt.Spec) { s.Phase = crdt.PhaseStopped })
+	addSandbox(t, c, "stopped", used, -time.Hour, func(s *appspec.Spec) { s.Phase = appspec.PhaseStopped })
 	ended := addSandbox(t, c, "ended", used, -time.Hour, nil)
 	if err := ended.SetTimeout(ctx, c, time.Hour); !errors.Is(err, ErrNotFound) {
 		t.Errorf("a new timeout after the end gives %v", err)
@@ -150,7 +150,7 @@ func TestAnEarlyResumeKeepsNoMemoryThatWasToBeDropped(t *testing.T) {
 			go func() { ended <- s.connect(ctx, c, time.Hour, nil) }() // no node carries it out
 			testwait.Until(t, time.Minute, "the resume to be signed", func() bool {
 				spec := n.Instances()[0]
-				return spec.Phase == crdt.PhaseRunning && !spec.Paused && spec.Fence.Expires == 0
+				return spec.Phase == appspec.PhaseRunning && !spec.Paused && spec.Fence.Expires == 0
 			})
 			if got := n.Instances()[0].Restart; got != tc.restarts {
 				t.Errorf("the VM restarts %d times, want %d", got, tc.restarts)
@@ -262,7 +262,7 @@ func TestSpareGivesWayToASandboxWithoutRoom(t *testing.T) {
 func TestADeletionWaitsWhileManyOthersSign(t *testing.T) {
 	n := clienttest.NewNode(t)
 	c := n.Dial()
-	s := addSandbox(t, c, "box", Record{}, time.Hour, func(*crdt.Spec) {})
+	s := addSandbox(t, c, "box", Record{}, time.Hour, func(*appspec.Spec) {})
 	var release func()
 	for range maxSigners {
 		var err error

@@ -10,7 +10,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/owner/conn/client"
 	"github.com/formthefog/formation/cmd/internal/owner/conn/client/clienttest"
 	"github.com/formthefog/formation/cmd/internal/protocol/api"
-	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/stmt"
 )
 
@@ -22,10 +22,10 @@ func tell(t *testing.T, from, to *clienttest.Node) {
 }
 
 func TestANodeThatIsBehindEndsNoSandbox(t *testing.T) {
-	for name, change := range map[string]func(*crdt.Spec){
-		"a pause":          func(s *crdt.Spec) { s.Paused = true },
-		"form stop":        func(s *crdt.Spec) { s.Phase = crdt.PhaseStopped },
-		"a longer timeout": func(s *crdt.Spec) { f := s.Fence; f.Expires += 7200; s.SetFence(f) },
+	for name, change := range map[string]func(*appspec.Spec){
+		"a pause":          func(s *appspec.Spec) { s.Paused = true },
+		"form stop":        func(s *appspec.Spec) { s.Phase = appspec.PhaseStopped },
+		"a longer timeout": func(s *appspec.Spec) { f := s.Fence; f.Expires += 7200; s.SetFence(f) },
 	} {
 		t.Run(name, func(t *testing.T) {
 			behind, ctx := clienttest.NewNode(t), t.Context()
@@ -128,7 +128,7 @@ func TestWitnessesOfASandbox(t *testing.T) {
 		"the front end has slept":               {[]sweep{{0, "alive", "dead"}, {time.Hour, "alive", "dead"}}, 1, 1},
 	} {
 		now, w := time.Now(), &nodeWatch{}
-		s := Sandbox{Spec: crdt.Spec{ID: "box"}}
+		s := Sandbox{Spec: appspec.Spec{ID: "box"}}
 		s.setTimeout(0)
 		for at, step := range tc.sweeps {
 			now = now.Add(step.after)

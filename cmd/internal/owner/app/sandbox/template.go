@@ -14,7 +14,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/owner/pack/packs"
 	"github.com/formthefog/formation/cmd/internal/protocol/api"
 	"github.com/formthefog/formation/cmd/internal/protocol/text/usererr"
-	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/store"
 )
@@ -70,7 +70,7 @@ func refuseApp(ctx context.Context, c *client.Client, name string, pack cid.Cid,
 	if err != nil {
 		return err
 	}
-	isApp := func(s crdt.Spec) bool {
+	isApp := func(s appspec.Spec) bool {
 		return s.Labels[plan.TasksLabel] == "" && (s.Name == root.Name || s.Pack == pack.String() || s.Fallback.Pack == pack.String())
 	}
 	if slices.ContainsFunc(au.Instances(), isApp) {

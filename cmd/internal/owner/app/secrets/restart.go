@@ -11,7 +11,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/protocol/appinfo"
 	"github.com/formthefog/formation/cmd/internal/protocol/text/progress"
 	"github.com/formthefog/formation/cmd/internal/protocol/text/usererr"
-	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/internal/codes"
 )
 
@@ -83,7 +83,7 @@ func restartFor(ctx context.Context, c *client.Client, i api.Instance, name stri
 	}
 	client.NoteWholeVM(ctx, i)
 	progress.Note(ctx, client.KindSecrets, "restarting %s, because its program reads %s as a variable", i.Name, name)
-	restart := edit.Edit{Restarts: true, Check: edit.RequireTrustedServing, Change: func(s *crdt.Spec) { s.Paused = false }}
+	restart := edit.Edit{Restarts: true, Check: edit.RequireTrustedServing, Change: func(s *appspec.Spec) { s.Paused = false }}
 	if err := edit.SignNext(ctx, c, i, restart); err != nil {
 		return usererr.Errorf(client.ExitCode(err), "the change of %s is signed, but %s was not restarted: %w", name, i.Name, err).
 			Hint("{form restart %s}", i.Name)

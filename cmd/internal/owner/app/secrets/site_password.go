@@ -18,6 +18,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/protocol/text/progress"
 	"github.com/formthefog/formation/cmd/internal/protocol/text/usererr"
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/reach"
 	"github.com/formthefog/formation/crdt/seal"
 	"github.com/formthefog/formation/crdt/stmt"
@@ -117,7 +118,7 @@ func RemoveSitePassword(ctx context.Context, c *client.Client, i api.Instance) e
 	if spec.Labels[sitepass.Label] == "" && !slices.ContainsFunc(w.Author.Secrets(i.ID), isPassword) {
 		return usererr.Errorf(api.ExitNotFound, "%s has no password", i.Name).Hint("to set one: {form site password set %s}", i.Name)
 	}
-	err = edit.Spec(ctx, c, i, func(s *crdt.Spec) { s.Labels = client.Edits{Drop: []string{sitepass.Label}}.ApplyTo(s.Labels) })
+	err = edit.Spec(ctx, c, i, func(s *appspec.Spec) { s.Labels = client.Edits{Drop: []string{sitepass.Label}}.ApplyTo(s.Labels) })
 	if err == nil {
 		err = w.Rotate(ctx, sitepass.SecretName, func() ([][]byte, error) {
 			if !slices.ContainsFunc(w.Author.Secrets(i.ID), isPassword) {
@@ -135,7 +136,7 @@ func RemoveSitePassword(ctx context.Context, c *client.Client, i api.Instance) e
 	return AwaitSitePassword(ctx, c, i, nil)
 }
 
-func openSitePassword(ctx context.Context, c *client.Client, i api.Instance) (w *edit.SecretWriter, spec crdt.Spec, err error) {
+func openSitePassword(ctx context.Context, c *client.Client, i api.Instance) (w *edit.SecretWriter, spec appspec.Spec, err error) {
 	if err := cmp.Or(c.RequireOwner(i), c.RequireOwnersKey("change of a site's password"), client.RequireWholeSite(i, "password", "site", "password", "set")); err != nil {
 		return nil, spec, err
 	}
@@ -173,7 +174,7 @@ func ConfidentialPasswordError(name string) error {
 }
 
 // checkExceptedPorts makes the owner decide about further public TCP ports, which may not speak HTTP.
-func checkExceptedPorts(spec *crdt.Spec, except []int, wasDecided bool) error {
+func checkExceptedPorts(spec *appspec.Spec, except []int, wasDecided bool) error {
 	spec = new(*spec)
 	spec.Private = false // the password also holds once the owner has opened it
 	site, _ := reach.SitePort(spec)
@@ -197,7 +198,7 @@ func checkExceptedPorts(spec *crdt.Spec, except []int, wasDecided bool) error {
 }
 
 // RequirePasswordLabel keeps an instance off the nodes that cannot check a site password.
-func RequirePasswordLabel(s *crdt.Spec) {
+func RequirePasswordLabel(s *appspec.Spec) {
 	s.Labels = client.Edits{Set: map[string]string{sitepass.Label: sitepass.Checked}}.ApplyTo(s.Labels)
 }
 

@@ -15,7 +15,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/protocol/text/phrase"
 	"github.com/formthefog/formation/cmd/internal/protocol/text/progress"
 	"github.com/formthefog/formation/cmd/internal/protocol/text/usererr"
-	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/seal"
 	"github.com/formthefog/formation/internal/lists"
 )
@@ -46,7 +46,7 @@ func PrepareBuild(ctx context.Context, connect func(context.Context) (*client.Cl
 		return nil
 	}
 	c, err := connect(ctx)
-	var spec crdt.Spec
+	var spec appspec.Spec
 	if err == nil {
 		spec, build.SecretValues, err = findBuiltInstance(ctx, c, *r, folder.Name)
 	}
@@ -86,7 +86,7 @@ func PrepareBuildOn(ctx context.Context, c *client.Client, r *Request, build *pa
 const minSecretValue = 8
 
 // findBuiltInstance also returns the values of its secrets. A limited key gets none.
-func findBuiltInstance(ctx context.Context, c *client.Client, r Request, packName string) (spec crdt.Spec, secrets [][]byte, err error) {
+func findBuiltInstance(ctx context.Context, c *client.Client, r Request, packName string) (spec appspec.Spec, secrets [][]byte, err error) {
 	au, err := c.LoadAuthorFor(ctx)
 	if err != nil {
 		return spec, nil, err
@@ -116,7 +116,7 @@ func describeFile(f packer.Folder, build packer.Request) string {
 	return filepath.ToSlash(rel)
 }
 
-func listBuilt(spec crdt.Spec, kind string) (values []string) {
+func listBuilt(spec appspec.Spec, kind string) (values []string) {
 	for _, entry := range spec.Build {
 		if value, ok := strings.CutPrefix(entry, kind); ok {
 			values = append(values, value)
@@ -128,7 +128,7 @@ func listBuilt(spec crdt.Spec, kind string) (values []string) {
 const resetHint = "or add --reset, which also drops --memory, --volume and the other flags of earlier ships"
 
 // keepBuildFlags completes a build with the flags of an instance. It returns the folder and the builtFile that result.
-func keepBuildFlags(ctx context.Context, spec crdt.Spec, folder packer.Folder, build *packer.Request) (_ packer.Folder, file string, err error) {
+func keepBuildFlags(ctx context.Context, spec appspec.Spec, folder packer.Folder, build *packer.Request) (_ packer.Folder, file string, err error) {
 	var kept []string
 	file = describeFile(folder, *build)
 	if earlier := cmp.Or(listBuilt(spec, builtFile)...); earlier != "" && build.File == "" && isFolder(build.Source) {
@@ -161,7 +161,7 @@ func isFolder(name string) bool {
 	return err == nil && info.IsDir()
 }
 
-func refuseMissingArgs(spec crdt.Spec, folder packer.Folder, build packer.Request) error {
+func refuseMissingArgs(spec appspec.Spec, folder packer.Folder, build packer.Request) error {
 	var missing []string
 	for _, name := range appinfo.MissingFrom(listBuilt(spec, builtArg), build.ListSetArgs()) {
 		if isUsed, err := folder.MentionsArg(name); err != nil {
@@ -186,7 +186,7 @@ func (p *Plan) recordSource() {
 	}
 	origin := cmp.Or(p.origin, p.After.Origin)
 	p.After.Origin, p.After.Build = origin, flags
-	p.change = func(s *crdt.Spec) {
+	p.change = func(s *appspec.Spec) {
 		change(s)
 		s.Origin, s.Build = origin, flags
 	}

@@ -18,6 +18,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/protocol/text/progress"
 	"github.com/formthefog/formation/cmd/internal/protocol/text/usererr"
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/store"
 	storerun "github.com/formthefog/formation/store/run"
 )
@@ -102,7 +103,7 @@ func warnNoPrivateFiles(ctx context.Context, name string, p *Plan) {
 // KeepCommits returns the pack to ship instead of next, so that an instance keeps its commits if
 // they were made on the files of next. That is the present pack, or its files with the settings of
 // next. In all other cases, and with drops, it returns next, with the base of chooseBase.
-func KeepCommits(ctx context.Context, c *client.Client, s *store.Store, old crdt.Spec, present *store.Root, next cid.Cid, drops bool) (cid.Cid, error) {
+func KeepCommits(ctx context.Context, c *client.Client, s *store.Store, old appspec.Spec, present *store.Root, next cid.Cid, drops bool) (cid.Cid, error) {
 	if present == nil || old.ID == "" {
 		return next, nil
 	}

@@ -17,6 +17,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/protocol/text/progress"
 	"github.com/formthefog/formation/cmd/internal/protocol/text/usererr"
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/fogvm/confidential/custody"
@@ -25,7 +26,7 @@ import (
 )
 
 // planGrant returns the grant that a ship signs, or nil for an ordinary instance. It keeps the grant's time.
-func planGrant(ctx context.Context, c *client.Client, p *Plan, owner stmt.Key, name string) (*crdt.Grant, error) {
+func planGrant(ctx context.Context, c *client.Client, p *Plan, owner stmt.Key, name string) (*appspec.Grant, error) {
 	r, isConfidential := p.request, p.Root.Run.Confidential != ""
 	if records, err := c.RecordsCalled(ctx, owner, name); err != nil {
 		return nil, err
@@ -78,7 +79,7 @@ func refuseFormerlyConfidential(c *client.Client, owner stmt.Key, name, project 
 }
 
 // setGrant writes a grant into the spec of a ship, with the disks that the ship gives up or brings back.
-func (p *Plan) setGrant(s *crdt.Spec, g *crdt.Grant) {
+func (p *Plan) setGrant(s *appspec.Spec, g *appspec.Grant) {
 	s.Grant = g
 	if p.request.Order != nil {
 		p.request.Order(s)
@@ -88,7 +89,7 @@ func (p *Plan) setGrant(s *crdt.Spec, g *crdt.Grant) {
 }
 
 // ChangeGrant applies options to a grant. g is nil for an ordinary instance, which allows none.
-func ChangeGrant(name string, g *crdt.Grant, o grant.Options) (*crdt.Grant, error) {
+func ChangeGrant(name string, g *appspec.Grant, o grant.Options) (*appspec.Grant, error) {
 	if g == nil {
 		return nil, RefuseGrantOptions(name, o)
 	}
@@ -109,7 +110,7 @@ func RefuseGrantOptions(name string, o grant.Options) error {
 }
 
 // RequireSameKind refuses an ordinary pack for a confidential instance, and the reverse.
-func RequireSameKind(c *client.Client, s crdt.Spec, root *store.Root) error {
+func RequireSameKind(c *client.Client, s appspec.Spec, root *store.Root) error {
 	switch isConfidential := root.Run.Confidential != ""; {
 	case s.IsConfidential() && !isConfidential:
 		e := usererr.Errorf(api.ExitUsage, "%s is confidential, and this pack is not; an instance never changes between the two, so nothing was changed", s.Name)
@@ -125,7 +126,7 @@ func RequireSameKind(c *client.Client, s crdt.Spec, root *store.Root) error {
 
 // changesLock reports whether a release begins or ends CONFIDENTIAL locked. present is the root of the pack of s, or
 // nil if no node shows it.
-func changesLock(c *client.Client, s crdt.Spec, present, next *store.Root) (bool, error) {
+func changesLock(c *client.Client, s appspec.Spec, present, next *store.Root) (bool, error) {
 	if !s.IsConfidential() {
 		return false, nil
 	} else if present != nil {
@@ -155,7 +156,7 @@ func hintCopyFiles(e *usererr.Error, name string) error {
 }
 
 // checkConfidentialHosts refuses a new confidential instance that could get its key on no node.
-func checkConfidentialHosts(ctx context.Context, c *client.Client, s crdt.Spec, hasHosts bool) error {
+func checkConfidentialHosts(ctx context.Context, c *client.Client, s appspec.Spec, hasHosts bool) error {
 	if s.Grant == nil {
 		return nil
 	}
@@ -196,7 +197,7 @@ func checkConfidentialHosts(ctx context.Context, c *client.Client, s crdt.Spec, 
 
 // refreshGrant returns g with the present time and revocation lists. A limited key cannot sign that, and gets g. The
 // ID of i is "" for a new instance, which gets its lists with its first key.
-func refreshGrant(ctx context.Context, c *client.Client, i api.Instance, g *crdt.Grant) (*crdt.Grant, error) {
+func refreshGrant(ctx context.Context, c *client.Client, i api.Instance, g *appspec.Grant) (*appspec.Grant, error) {
 	if limited, err := c.HasLimitedKey(); err != nil || limited || g == nil {
 		return g, err
 	}
@@ -215,7 +216,7 @@ func refreshGrant(ctx context.Context, c *client.Client, i api.Instance, g *crdt
 }
 
 // noteGrant tells what a change of a confidential instance hides, and what it does not.
-func noteGrant(ctx context.Context, before, after crdt.Spec) {
+func noteGrant(ctx context.Context, before, after appspec.Spec) {
 	if after.Grant == nil {
 		return
 	}

@@ -12,7 +12,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/protocol/api"
 	"github.com/formthefog/formation/cmd/internal/protocol/appinfo"
 	"github.com/formthefog/formation/cmd/internal/protocol/text/progress"
-	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/place"
 	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/crdt/stmt"
@@ -23,7 +23,7 @@ import (
 
 // defaultCopies returns the setting of an instance for which nobody has chosen one. Several replicas without volumes
 // are a sign that none has data, and a sandbox ends with its node.
-func defaultCopies(root *store.Root, s crdt.Spec) storerun.Replication {
+func defaultCopies(root *store.Root, s appspec.Spec) storerun.Replication {
 	if len(root.Run.Volumes) == 0 && (storesNothing(root) || s.Replicas > 1 || s.Labels[plan.TasksLabel] != "") {
 		return storerun.Replication{}
 	}
@@ -43,12 +43,12 @@ func endsStoringNothing(ctx context.Context, c *client.Client, s *store.Store, p
 	return present != nil && storesNothing(present) && !storesNothing(p.Root)
 }
 
-func copiesOf(s crdt.Spec) storerun.Replication {
+func copiesOf(s appspec.Spec) storerun.Replication {
 	return storerun.Replication{Mode: s.Replicate, Copies: s.Copies}
 }
 
 // setCopies writes a setting into a spec, with the label that keeps the instance off older nodes.
-func setCopies(s *crdt.Spec, r storerun.Replication) {
+func setCopies(s *appspec.Spec, r storerun.Replication) {
 	if r.Mode == "" && s.Replicate == "" { // the spec may have a mode that this version cannot read
 		return
 	}
@@ -70,7 +70,7 @@ func withCountOf(flag, has storerun.Replication) storerun.Replication {
 
 // planCopies returns the setting that a ship signs. next is the spec after the rest of the ship, and
 // now is the instance before it.
-func planCopies(ctx context.Context, c *client.Client, s *store.Store, p *Plan, next crdt.Spec, now api.Instance) (storerun.Replication, error) {
+func planCopies(ctx context.Context, c *client.Client, s *store.Store, p *Plan, next appspec.Spec, now api.Instance) (storerun.Replication, error) {
 	r, has, written := p.request, copiesOf(p.Before), p.Root.Run.Replicate
 	wanted := written
 	switch {
@@ -100,7 +100,7 @@ func changesInstruction(ctx context.Context, c *client.Client, s *store.Store, p
 }
 
 // warnAboutCopies tells what the owner may not expect of a new setting.
-func warnAboutCopies(ctx context.Context, c *client.Client, next crdt.Spec, now api.Instance, wanted storerun.Replication) error {
+func warnAboutCopies(ctx context.Context, c *client.Client, next appspec.Spec, now api.Instance, wanted storerun.Replication) error {
 	if !wanted.IsOn() && now.HasCopies() {
 		progress.Warn(ctx, client.KindCopies, "the standbys of %s delete their copies; its data then exists on one node only", next.Name)
 	}
@@ -118,7 +118,7 @@ func warnAboutCopies(ctx context.Context, c *client.Client, next crdt.Spec, now 
 }
 
 // eligibleNodes returns the nodes that may run a spec, whether or not they keep copies.
-func eligibleNodes(s crdt.Spec, nodes []api.Node) []api.Node {
+func eligibleNodes(s appspec.Spec, nodes []api.Node) []api.Node {
 	return slices.DeleteFunc(slices.Clone(nodes), func(n api.Node) bool { return hosting.WhyIneligible(s, n) != "" })
 }
 
@@ -127,7 +127,7 @@ const farRoundTrip = 10 * time.Millisecond
 
 // WarnOfStandbys tells what a change from the spec before means for an instance's copies. The change is already
 // signed, so a failed check is no error.
-func WarnOfStandbys(ctx context.Context, c *client.Client, id string, before, after crdt.Spec) {
+func WarnOfStandbys(ctx context.Context, c *client.Client, id string, before, after appspec.Spec) {
 	warnFarStandbys(ctx, c, id, before, after)
 	if !before.HasCopies() || !after.HasCopies() || place.Room(after).Memory <= place.Room(before).Memory && after.VCPU <= before.VCPU && after.DiskBytes <= before.DiskBytes {
 		return
@@ -148,7 +148,7 @@ func WarnOfStandbys(ctx context.Context, c *client.Client, id string, before, af
 
 // warnFarStandbys tells what a synchronous copy costs, if the change has asked for one, and every possible
 // standby is far from the holder.
-func warnFarStandbys(ctx context.Context, c *client.Client, id string, before, after crdt.Spec) {
+func warnFarStandbys(ctx context.Context, c *client.Client, id string, before, after appspec.Spec) {
 	if after.Replicate == before.Replicate || after.Replicate != storerun.ReplicateSync && after.Replicate != storerun.ReplicateStrict {
 		return
 	}
@@ -166,7 +166,7 @@ func warnFarStandbys(ctx context.Context, c *client.Client, id string, before, a
 
 // findNearestStandby returns the node that runs an instance or is likely to, and that node's round trip
 // to the nearest other one that can keep a copy. The round trip is 0 if it is unknown.
-func findNearestStandby(ctx context.Context, c *client.Client, id string, spec crdt.Spec) (holder stmt.Key, trip time.Duration, err error) {
+func findNearestStandby(ctx context.Context, c *client.Client, id string, spec appspec.Spec) (holder stmt.Key, trip time.Duration, err error) {
 	i, err := c.API().Instance(ctx, id)
 	if err != nil {
 		return holder, 0, err

@@ -20,7 +20,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/protocol/text/phrase"
 	"github.com/formthefog/formation/cmd/internal/protocol/text/progress"
 	"github.com/formthefog/formation/cmd/internal/protocol/text/usererr"
-	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/store"
 )
@@ -44,7 +44,7 @@ type DiskChoice struct {
 
 // Apply sets the disk in a spec, unless the spec already resolves to that disk: any change reboots
 // the replicas.
-func (d DiskChoice) Apply(s *crdt.Spec) {
+func (d DiskChoice) Apply(s *appspec.Spec) {
 	if plan.Incarnation(s, s.Pack) != d.Name {
 		s.NameDisk(d.Name)
 	}
@@ -56,7 +56,7 @@ func NewDiskName() string { return strings.ToLower(rand.Text()[:10]) }
 
 // chooseDisk lets the replicas keep their disks, unless the owner has given those up: by --new-disk, or by EPHEMERAL
 // if the files differ.
-func chooseDisk(ctx context.Context, c *client.Client, s *store.Store, old crdt.Spec, id cid.Cid, root *store.Root, o Request) (choice DiskChoice, err error) {
+func chooseDisk(ctx context.Context, c *client.Client, s *store.Store, old appspec.Spec, id cid.Cid, root *store.Root, o Request) (choice DiskChoice, err error) {
 	choice = DiskChoice{pack: id, Name: NewDiskName()}
 	if old.ID == "" {
 		return choice, nil
@@ -166,7 +166,7 @@ func Recreate(ctx context.Context, c *client.Client, i api.Instance) error {
 	if disks.HasData() {
 		progress.Note(ctx, client.KindDisk, "%s", replacedDiskNote(i.Name, false, false))
 	}
-	return edit.Spec(ctx, c, i, func(s *crdt.Spec) { s.Phase, s.Recreate = crdt.PhaseRunning, s.Recreate+1 })
+	return edit.Spec(ctx, c, i, func(s *appspec.Spec) { s.Phase, s.Recreate = appspec.PhaseRunning, s.Recreate+1 })
 }
 
 // replacedDiskNote announces that a disk is replaced. files means that the cause is a pack with

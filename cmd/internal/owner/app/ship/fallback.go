@@ -14,6 +14,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/protocol/release"
 	"github.com/formthefog/formation/cmd/internal/protocol/text/progress"
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/store"
 	"github.com/formthefog/formation/store/rootnode"
@@ -25,13 +26,13 @@ import (
 const DefaultReadyWithin = plan.DefaultBesideLimit
 
 // guardRelease sets the fallback of a spec that a ship has changed.
-func (p *Plan) guardRelease(s *crdt.Spec, serving edit.ServingRelease, within time.Duration) error {
-	var changed []crdt.FormerSecret
+func (p *Plan) guardRelease(s *appspec.Spec, serving edit.ServingRelease, within time.Duration) error {
+	var changed []appspec.FormerSecret
 	for _, name := range p.Secrets {
 		if release.PartOfSecret(name) != release.Release {
 			continue
 		}
-		former := crdt.FormerSecret{Name: name}
+		former := appspec.FormerSecret{Name: name}
 		if at := slices.IndexFunc(p.had, func(h crdt.Secret) bool { return h.Name == name }); at >= 0 {
 			former.Env, former.Sum = p.had[at].Env, p.had[at].Sum[:]
 		}
@@ -80,10 +81,10 @@ func ReadyLimitOf(i api.Instance, root *store.Root) time.Duration {
 }
 
 // changeVariables signs a change of the variables as a release, which the nodes undo like a ship's.
-func changeVariables(ctx context.Context, c *client.Client, i api.Instance, r Request, change func(*crdt.Spec)) error {
+func changeVariables(ctx context.Context, c *client.Client, i api.Instance, r Request, change func(*appspec.Spec)) error {
 	within := r.ReadyWithin
 	if within == 0 && !r.NoRollback {
-		within = crdt.MaxReadyWithin // without the pack, its start period is unknown
+		within = appspec.MaxReadyWithin // without the pack, its start period is unknown
 		err := c.WithStore(ctx, func(s *store.Store) error {
 			if root := c.FindRoot(ctx, s, i.Pack); root != nil {
 				within = ReadyLimitOf(i, root)

@@ -18,7 +18,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/protocol/text/advice"
 	"github.com/formthefog/formation/cmd/internal/protocol/text/progress"
 	"github.com/formthefog/formation/cmd/internal/protocol/text/usererr"
-	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/internal/lists"
@@ -27,7 +27,7 @@ import (
 
 // ChooseHosts returns the hosts that a ship signs. base is the spec that the ship starts from. The
 // caller's default counts only for a new instance that has no choice yet.
-func ChooseHosts(ctx context.Context, c *client.Client, on client.Hosts, base crdt.Spec, g *crdt.Grant, isNew bool) (hosting.Choice, error) {
+func ChooseHosts(ctx context.Context, c *client.Client, on client.Hosts, base appspec.Spec, g *appspec.Grant, isNew bool) (hosting.Choice, error) {
 	if on == nil && isNew && len(base.Operators) == 0 && !base.AnyHost {
 		on = c.Config().Hosts
 	}
@@ -35,7 +35,7 @@ func ChooseHosts(ctx context.Context, c *client.Client, on client.Hosts, base cr
 }
 
 // planHosts checks the hosts of next, the spec after a ship, and returns its Leaving.
-func planHosts(ctx context.Context, c *client.Client, p *Plan, next crdt.Spec, now api.Instance) (leaving []stmt.Key, err error) {
+func planHosts(ctx context.Context, c *client.Client, p *Plan, next appspec.Spec, now api.Instance) (leaving []stmt.Key, err error) {
 	r := p.request
 	if r.Swap == nil && !r.IsRollback {
 		newSecrets := edit.CountSecrets(r.Secrets) > 0 || p.IsNew() && len(next.HeldFor) > 0
@@ -55,7 +55,7 @@ func planHosts(ctx context.Context, c *client.Client, p *Plan, next crdt.Spec, n
 // Upgraded nodes end their rights without it, on the claims of the new hosts; see crdt.View.MayRun.
 
 // PlanHostChange checks the hosts of s, the spec that follows before, and returns its Leaving.
-func PlanHostChange(ctx context.Context, c *client.Client, before, s crdt.Spec, now api.Instance, leaveNow bool) (leaving []stmt.Key, err error) {
+func PlanHostChange(ctx context.Context, c *client.Client, before, s appspec.Spec, now api.Instance, leaveNow bool) (leaving []stmt.Key, err error) {
 	if len(s.Operators) == 0 {
 		return nil, nil
 	}
@@ -95,12 +95,12 @@ func PlanHostChange(ctx context.Context, c *client.Client, before, s crdt.Spec, 
 			leaving = append(leaving, k)
 		}
 	}
-	return leaving[:min(len(leaving), crdt.MaxHosts)], hosting.WarnDisksLeftBehind(ctx, c, now, l)
+	return leaving[:min(len(leaving), appspec.MaxHosts)], hosting.WarnDisksLeftBehind(ctx, c, now, l)
 }
 
 // checkStranded refuses new hosts that would start a replica empty, because its data is on nodes that
 // cannot hand over.
-func checkStranded(ctx context.Context, c *client.Client, before crdt.Spec, l hosting.List, now api.Instance, leaveNow bool) error {
+func checkStranded(ctx context.Context, c *client.Client, before appspec.Spec, l hosting.List, now api.Instance, leaveNow bool) error {
 	hosts := lists.Map(l.Spec.Operators, stmt.Key.String)
 	for _, k := range now.StrandedOn {
 		n, isMember := l.Find(k)
@@ -145,7 +145,7 @@ func FinishLeaving(ctx context.Context, c *client.Client, of api.Instance) error
 			Hint("run the command again to go on; to give up the data there: {form update %s --on … --leave-now}", signed.Name)
 	}
 	report.Done()
-	err = edit.Spec(ctx, c, i, func(s *crdt.Spec) {
+	err = edit.Spec(ctx, c, i, func(s *appspec.Spec) {
 		if slices.Equal(s.Operators, signed.Operators) { // otherwise a later command has its own wait
 			s.Leaving = nil
 		}
@@ -178,20 +178,20 @@ func dropFormerRecipients(ctx context.Context, c *client.Client, id, former stri
 const MaxPackProofs = 4
 
 // ProvePack returns a change that shows the hosts that an owner has a pack. Its author needs no proof.
-func ProvePack(ctx context.Context, s *store.Store, owner stmt.Key, pack cid.Cid) (func(*crdt.Spec), error) {
+func ProvePack(ctx context.Context, s *store.Store, owner stmt.Key, pack cid.Cid) (func(*appspec.Spec), error) {
 	root, err := s.Pack(ctx, pack)
 	if err != nil {
 		return nil, err
 	}
 	if stmt.Key(root.Author) == owner {
-		return func(*crdt.Spec) {}, nil
+		return func(*appspec.Spec) {}, nil
 	}
 	block, err := s.Blocks().Get(ctx, pack)
 	if err != nil {
 		return nil, fmt.Errorf("read pack %s: %w", pack, err)
 	}
 	proof := packproof.Compute(owner, block.RawData())
-	return func(spec *crdt.Spec) {
+	return func(spec *appspec.Spec) {
 		if !slices.Contains(spec.PackProofs, proof) {
 			spec.PackProofs = append([]string{proof}, spec.PackProofs[:min(len(spec.PackProofs), MaxPackProofs-1)]...)
 		}

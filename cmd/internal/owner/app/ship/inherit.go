@@ -16,6 +16,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/protocol/text/progress"
 	"github.com/formthefog/formation/cmd/internal/protocol/text/usererr"
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/names"
 	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/crdt/reach"
@@ -44,7 +45,7 @@ type Predecessor struct {
 // Source is a Predecessor that was found.
 type Source struct {
 	Predecessor
-	Spec     crdt.Spec
+	Spec     appspec.Spec
 	Deletion *crdt.Record // nil for a present instance
 	address  string       // set if only this domain ties it to the ship
 
@@ -68,7 +69,7 @@ type Inheritance struct {
 }
 
 // RunsService reports whether a spec runs the app or compose service that users know by this instance name.
-func RunsService(s crdt.Spec, name string) bool {
+func RunsService(s appspec.Spec, name string) bool {
 	shared := names.Services(s.Name, s.Env)
 	return len(shared) == 0 && s.Name == name || slices.ContainsFunc(shared, func(o names.Service) bool { return o.Instance == name })
 }
@@ -187,7 +188,7 @@ func (h *Inheritance) keepConfidential(context.Context) error {
 			r.Conditions.Chips = was.Chips
 			for family, a := range r.Conditions.Firmware {
 				b := was.Firmware[family]
-				r.Conditions.Firmware[family] = crdt.FirmwareLevels{Boot: max(a.Boot, b.Boot), TEE: max(a.TEE, b.TEE), SNP: max(a.SNP, b.SNP), Microcode: max(a.Microcode, b.Microcode)}
+				r.Conditions.Firmware[family] = appspec.FirmwareLevels{Boot: max(a.Boot, b.Boot), TEE: max(a.TEE, b.TEE), SNP: max(a.SNP, b.SNP), Microcode: max(a.Microcode, b.Microcode)}
 			}
 		}
 	}
@@ -317,7 +318,7 @@ func (h *Inheritance) keepPassword(ctx context.Context) error {
 }
 
 // isOpenCopy reports whether s serves the site of locked already, as after the form up of an older version.
-func isOpenCopy(s, locked crdt.Spec) bool {
+func isOpenCopy(s, locked appspec.Spec) bool {
 	return RunsService(s, locked.Name) || slices.ContainsFunc(domain.Rules(s.Domains), func(r domain.Rule) bool {
 		return domain.Index(domain.Rules(locked.Domains), r.Address()) >= 0
 	})
@@ -335,7 +336,7 @@ func (h *Inheritance) keepSecrets(ctx context.Context) error {
 				return err
 			}
 			what := "secret " + name
-			if name == crdt.BackupsSecret {
+			if name == appspec.BackupsSecret {
 				p.inheritedBackups, secret.ScheduleOf, what = s.Spec.Backups, s.Spec.ID, "schedule of backups"
 			}
 			p.request.Secrets = append(p.request.Secrets, secret)
@@ -346,11 +347,11 @@ func (h *Inheritance) keepSecrets(ctx context.Context) error {
 }
 
 // setInherited writes an inherited pause of jobs, and the public part of an inherited schedule, into a spec.
-func (p *Plan) setInherited(s *crdt.Spec) {
+func (p *Plan) setInherited(s *appspec.Spec) {
 	if len(s.Jobs) > 0 && slices.ContainsFunc(p.request.Predecessors, func(o Predecessor) bool { return o.JobsPaused }) {
 		s.JobsPaused = true
 	}
-	if p.inheritedBackups != (crdt.Backups{}) {
+	if p.inheritedBackups != (appspec.Backups{}) {
 		s.Backups, s.Labels = p.inheritedBackups, client.Edits{Set: map[string]string{plan.BackupsLabel: plan.BackupsMade}}.ApplyTo(s.Labels)
 	}
 }

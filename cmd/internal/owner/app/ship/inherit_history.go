@@ -12,6 +12,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/protocol/sitepass"
 	"github.com/formthefog/formation/cmd/internal/protocol/text/usererr"
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/stmt"
 )
 
@@ -36,7 +37,7 @@ func (h *Inheritance) findUnrecordedFence(ctx context.Context) error {
 		return fmt.Errorf("look up the fence of the deleted %s: %w", h.name, err)
 	}
 	if !last.Fence.IsZero() && last.Fence.IsValid() && !slices.ContainsFunc(records, func(r crdt.Record) bool { return r.Spec.ID == last.Instance }) {
-		h.sources = append(h.sources, Source{Spec: crdt.Spec{ID: last.Instance, Name: h.name, Fence: last.Fence}, Deletion: &crdt.Record{}})
+		h.sources = append(h.sources, Source{Spec: appspec.Spec{ID: last.Instance, Name: h.name, Fence: last.Fence}, Deletion: &crdt.Record{}})
 	}
 	return nil
 }
@@ -88,7 +89,7 @@ func askMissed(ctx context.Context, c *client.Client, host stmt.Key, s Source) (
 		return nil, err
 	}
 	err = node.History(ctx, api.HistoryOptions{Instance: s.Spec.ID}, func(e history.PastEvent) error {
-		known, spec := s.Spec.Turns, crdt.Spec{ID: s.Spec.ID, Name: s.Spec.Name}
+		known, spec := s.Spec.Turns, appspec.Spec{ID: s.Spec.ID, Name: s.Spec.Name}
 		if e.Turns.Fence > known.Fence && e.Fence.IsValid() {
 			spec.Fence = e.Fence
 		}

@@ -15,6 +15,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/protocol/api"
 	"github.com/formthefog/formation/cmd/internal/protocol/sitepass"
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/fogvm/confidential/custody"
@@ -39,7 +40,7 @@ func TestAShipInheritsFromTheDeletedInstanceOfItsNameOrDomain(t *testing.T) {
 	shiptest.Apply(t, c, ship.Request{Pack: pack, Name: "open", Domains: file("open.test")})
 	au, err := c.LoadAuthor(t.Context())
 	must(t, err)
-	vault, raws, err := au.Create(crdt.Spec{Name: "vault", Pack: clienttest.SomePack, Domains: []string{"vault.test"}, Grant: custody.NewGrant(1, true)})
+	vault, raws, err := au.Create(appspec.Spec{Name: "vault", Pack: clienttest.SomePack, Domains: []string{"vault.test"}, Grant: custody.NewGrant(1, true)})
 	must(t, err)
 	_, err = c.API().Submit(t.Context(), raws)
 	must(t, err)

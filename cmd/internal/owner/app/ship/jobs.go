@@ -12,7 +12,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/protocol/text/phrase"
 	"github.com/formthefog/formation/cmd/internal/protocol/text/progress"
 	"github.com/formthefog/formation/cmd/internal/protocol/text/usererr"
-	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/store"
 )
 
@@ -21,7 +21,7 @@ const KindJobs progress.Kind = "jobs"
 
 // chooseJobs returns the jobs that a spec has after a ship. A ship that changes only jobs keeps the running
 // pack, so the jobs in that pack may be outdated. They do not return when only its flags change.
-func (r Request) chooseJobs(s *crdt.Spec, root *store.Root) map[string]crdt.Job {
+func (r Request) chooseJobs(s *appspec.Spec, root *store.Root) map[string]appspec.Job {
 	if len(r.Overrides) > 0 && r.Pack.Defined() && r.Pack.String() == s.Pack {
 		return s.Jobs
 	}
@@ -33,9 +33,9 @@ func (r Request) chooseJobs(s *crdt.Spec, root *store.Root) map[string]crdt.Job 
 
 // CheckJobs fails if the nodes would not run the jobs of a changed spec, and otherwise notes the changes.
 // now is the instance before the change; it is zero for a new one.
-func CheckJobs(ctx context.Context, c *client.Client, before, after crdt.Spec, now api.Instance) error {
+func CheckJobs(ctx context.Context, c *client.Client, before, after appspec.Spec, now api.Instance) error {
 	before, after = variables.Reveal(c, before), variables.Reveal(c, after)
-	if maps.EqualFunc(before.Jobs, after.Jobs, crdt.Job.Equal) {
+	if maps.EqualFunc(before.Jobs, after.Jobs, appspec.Job.Equal) {
 		return nil
 	}
 	if err := jobspec.Check(&after); err != nil {
@@ -56,7 +56,7 @@ func CheckJobs(ctx context.Context, c *client.Client, before, after crdt.Spec, n
 }
 
 // refuseReplacedJobs fails if a job of the pack would take the place of a different one that the owner has added.
-func refuseReplacedJobs(before, after crdt.Spec) error {
+func refuseReplacedJobs(before, after appspec.Spec) error {
 	for _, name := range slices.Sorted(maps.Keys(before.Jobs)) {
 		was, next := before.Jobs[name], after.Jobs[name]
 		if !was.FromPack && next.FromPack && (was.Cron != next.Cron || !slices.Equal(was.Command, next.Command)) {

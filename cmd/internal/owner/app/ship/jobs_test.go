@@ -19,6 +19,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/owner/pack/packer"
 	"github.com/formthefog/formation/cmd/internal/protocol/jobspec"
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/store"
 	storerun "github.com/formthefog/formation/store/run"
@@ -48,8 +49,8 @@ func TestAShipThatChangesOnlyJobsRestartsNothing(t *testing.T) {
 	before := n.Instances()[0]
 	i, err := c.API().Instance(t.Context(), id)
 	must(t, err)
-	must(t, edit.Spec(t.Context(), c, i, func(s *crdt.Spec) {
-		jobspec.Replace(s, map[string]crdt.Job{"report": s.Jobs["report"], "own": {Cron: "@weekly", Command: []string{"true"}}})
+	must(t, edit.Spec(t.Context(), c, i, func(s *appspec.Spec) {
+		jobspec.Replace(s, map[string]appspec.Job{"report": s.Jobs["report"], "own": {Cron: "@weekly", Command: []string{"true"}}})
 	}))
 	var memory packer.Overrides
 	must(t, memory.Add("memory", "512M"))
@@ -85,7 +86,7 @@ func TestARollbackDoesNotBringBackAJobThatAShipHasRemoved(t *testing.T) {
 	first, second := clienttest.PutPack(t, c, "a"), clienttest.PutPack(t, c, "b")
 	var built store.Root
 	built.Run.Jobs = []storerun.Job{{Name: "purge", Cron: "@daily"}, {Name: "report", Cron: "@daily"}}
-	before := crdt.Spec{Pack: first.String(), Generation: 2, Jobs: map[string]crdt.Job{"report": {Cron: "@weekly", Command: []string{"true"}, FromPack: true}}}
+	before := appspec.Spec{Pack: first.String(), Generation: 2, Jobs: map[string]appspec.Job{"report": {Cron: "@weekly", Command: []string{"true"}, FromPack: true}}}
 	s := before
 	edit.SetSpecPack(&s, second, &store.Root{})
 	must(t, s.SetFallback(&before, nil, time.Minute))
@@ -99,8 +100,8 @@ func TestAConfidentialInstanceHasNoJobs(t *testing.T) {
 	t.Parallel()
 	n := clienttest.NewNode(t)
 	c := n.Dial()
-	confidential := crdt.Spec{Grant: &crdt.Grant{}, Jobs: map[string]crdt.Job{"a": {Cron: "@daily"}}}
-	if err := ship.CheckJobs(t.Context(), c, crdt.Spec{}, confidential, n.AddInstance("db")); !errors.Is(err, storerun.ErrConfidentialJobs) {
+	confidential := appspec.Spec{Grant: &appspec.Grant{}, Jobs: map[string]appspec.Job{"a": {Cron: "@daily"}}}
+	if err := ship.CheckJobs(t.Context(), c, appspec.Spec{}, confidential, n.AddInstance("db")); !errors.Is(err, storerun.ErrConfidentialJobs) {
 		t.Errorf("for a confidential instance: %v", err)
 	}
 }

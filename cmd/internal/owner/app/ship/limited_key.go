@@ -15,6 +15,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/protocol/appinfo"
 	"github.com/formthefog/formation/cmd/internal/protocol/text/usererr"
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/seal"
 	"github.com/formthefog/formation/crdt/stmt"
 	storerun "github.com/formthefog/formation/store/run"
@@ -42,7 +43,7 @@ func CheckRights(ctx context.Context, c *client.Client, doing, name string, sign
 // CheckMayDeploy refuses a limited key that may not change an instance.
 func CheckMayDeploy(ctx context.Context, c *client.Client, i api.Instance) error {
 	return CheckRights(ctx, c, "change "+i.Name, i.Name, func(au *crdt.Author) error {
-		_, err := au.Set(i.ID, func(s *crdt.Spec) { s.Restart++ })
+		_, err := au.Set(i.ID, func(s *appspec.Spec) { s.Restart++ })
 		return err
 	})
 }
@@ -51,7 +52,7 @@ func CheckMayDeploy(ctx context.Context, c *client.Client, i api.Instance) error
 // pack will tell the name, one instance that the key may change is enough.
 func CheckAllowed(ctx context.Context, c *client.Client, r Request) error {
 	return CheckRights(ctx, c, "ship "+cmp.Or(r.Name, "an instance"), cmp.Or(r.Name, "INSTANCE"), func(au *crdt.Author) error {
-		_, _, refusal := au.Create(crdt.Spec{})
+		_, _, refusal := au.Create(appspec.Spec{})
 		if refusal != nil {
 			refusal = fmt.Errorf("%w: %w", edit.ErrMayNotCreate, refusal)
 		}
@@ -59,7 +60,7 @@ func CheckAllowed(ctx context.Context, c *client.Client, r Request) error {
 			if r.Instance != "" && s.ID != r.Instance || r.Name != "" && s.Name != r.Name {
 				continue
 			}
-			if _, refusal = au.Set(s.ID, func(s *crdt.Spec) { s.Restart++ }); !errors.Is(refusal, crdt.ErrNotOwner) && !errors.Is(refusal, stmt.ErrAuthority) {
+			if _, refusal = au.Set(s.ID, func(s *appspec.Spec) { s.Restart++ }); !errors.Is(refusal, crdt.ErrNotOwner) && !errors.Is(refusal, stmt.ErrAuthority) {
 				return nil // the plan finds other mistakes
 			}
 		}

@@ -14,7 +14,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/owner/pack/packer"
 	"github.com/formthefog/formation/cmd/internal/protocol/api"
 	"github.com/formthefog/formation/cmd/internal/protocol/text/usererr"
-	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/seal"
 	"github.com/formthefog/formation/crdt/stmt"
 )
@@ -75,7 +75,7 @@ func (o *origin) describe(machine string) string {
 
 // openOrigin returns nil if a spec has no origin that the caller can read. That is so for a delegate that the owner has
 // added since the last release, and for the backup of another owner.
-func openOrigin(c *client.Client, s crdt.Spec) (*origin, error) {
+func openOrigin(c *client.Client, s appspec.Spec) (*origin, error) {
 	key, err := c.Key()
 	if err != nil {
 		return nil, err

@@ -4,7 +4,7 @@ import (
 	"context"
 
 	"github.com/formthefog/formation/cmd/internal/owner/conn/client"
-	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 )
 
 // ProjectOrigin is the folder of a compose project, which all its instances remember.
@@ -18,7 +18,7 @@ func ReadProjectOrigin(ctx context.Context, c *client.Client, dir, file string, 
 }
 
 // Compare tells whether an instance came from this project. from describes its origin, and is "" if that is unknown.
-func (o ProjectOrigin) Compare(c *client.Client, s crdt.Spec) (isSame bool, from string, err error) {
+func (o ProjectOrigin) Compare(c *client.Client, s appspec.Spec) (isSame bool, from string, err error) {
 	earlier, err := openOrigin(c, s)
 	if earlier == nil {
 		return false, "", err

@@ -18,6 +18,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/protocol/text/progress"
 	"github.com/formthefog/formation/cmd/internal/protocol/text/usererr"
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/names"
 	"github.com/formthefog/formation/crdt/place"
 	"github.com/formthefog/formation/crdt/place/plan"
@@ -83,7 +84,7 @@ func choosePack(ctx context.Context, c *client.Client, s *store.Store, p *Plan) 
 	if au, err = c.LoadAuthorFor(ctx); err != nil {
 		return nil, "", err
 	}
-	name = cmp.Or(r.Name, r.folder.name, cmp.Or(r.Spec, &crdt.Spec{}).Name, d.Root.Name)
+	name = cmp.Or(r.Name, r.folder.name, cmp.Or(r.Spec, &appspec.Spec{}).Name, d.Root.Name)
 	if p.Before, err = findUpdateTarget(au.Instances(), r.Instance, name); err != nil {
 		return nil, "", err
 	}
@@ -143,7 +144,7 @@ func choosePack(ctx context.Context, c *client.Client, s *store.Store, p *Plan) 
 	return au, name, nil
 }
 
-func refuseOtherArch(ctx context.Context, c *client.Client, s *store.Store, before crdt.Spec, next *store.Root) error {
+func refuseOtherArch(ctx context.Context, c *client.Client, s *store.Store, before appspec.Spec, next *store.Root) error {
 	if before.ID == "" {
 		return nil
 	}
@@ -161,7 +162,7 @@ func refuseOtherArch(ctx context.Context, c *client.Client, s *store.Store, befo
 }
 
 // compareDraft returns an instance's present pack in place of a draft that differs only because its steps ran again.
-func compareDraft(ctx context.Context, c *client.Client, s *store.Store, d packer.Draft, spec crdt.Spec) (packer.Draft, error) {
+func compareDraft(ctx context.Context, c *client.Client, s *store.Store, d packer.Draft, spec appspec.Spec) (packer.Draft, error) {
 	present := c.FindRoot(ctx, s, spec.Pack)
 	if present == nil {
 		return d, ctx.Err()
@@ -175,7 +176,7 @@ func compareDraft(ctx context.Context, c *client.Client, s *store.Store, d packe
 }
 
 // earlierOverrides returns the overrides that an instance's current pack was made with.
-func earlierOverrides(ctx context.Context, c *client.Client, s *store.Store, spec crdt.Spec, next *store.Root) (packer.Overrides, error) {
+func earlierOverrides(ctx context.Context, c *client.Client, s *store.Store, spec appspec.Spec, next *store.Root) (packer.Overrides, error) {
 	if present := c.FindRoot(ctx, s, spec.Pack); present != nil {
 		return packer.RecordedOverrides(present.Run)
 	}
@@ -209,8 +210,8 @@ func warnLostSettings(ctx context.Context, name string, present, next *store.Roo
 }
 
 // findUpdateTarget returns the instance that a ship updates, or the zero spec if there is none.
-func findUpdateTarget(mine []crdt.Spec, id, name string) (none crdt.Spec, _ error) {
-	found := lists.Filter(mine, func(s crdt.Spec) bool { return id != "" && s.ID == id || id == "" && s.Name == name })
+func findUpdateTarget(mine []appspec.Spec, id, name string) (none appspec.Spec, _ error) {
+	found := lists.Filter(mine, func(s appspec.Spec) bool { return id != "" && s.ID == id || id == "" && s.Name == name })
 	switch len(found) {
 	case 0:
 		if id != "" {
@@ -220,7 +221,7 @@ func findUpdateTarget(mine []crdt.Spec, id, name string) (none crdt.Spec, _ erro
 	case 1:
 		return found[0], nil
 	}
-	ids := lists.Join(found, "\n  ", func(s crdt.Spec) string { return s.ID })
+	ids := lists.Join(found, "\n  ", func(s appspec.Spec) string { return s.ID })
 	return none, usererr.Errorf(api.ExitUsage, "%d of your instances are called %q:\n  %s", len(found), name, ids).
 		Hint("to update one, pass its ID and the pack to {form update}").Hint("or create another instance with --name")
 }
@@ -231,8 +232,8 @@ func PathsOf(volumes []storerun.Volume) []string {
 }
 
 // refuseServiceName fails if a ship would take the traffic of a service in a shared VM, or replace that whole VM.
-func refuseServiceName(all []crdt.Spec, name string) error {
-	if at := slices.IndexFunc(all, func(s crdt.Spec) bool { return s.Name == name }); at >= 0 {
+func refuseServiceName(all []appspec.Spec, name string) error {
+	if at := slices.IndexFunc(all, func(s appspec.Spec) bool { return s.Name == name }); at >= 0 {
 		all = all[at : at+1] // an instance of that name wins over another's service
 	}
 	for _, spec := range all {

@@ -13,6 +13,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/protocol/sitepass"
 	"github.com/formthefog/formation/cmd/internal/protocol/text/progress"
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/reach"
 )
 
@@ -60,7 +61,7 @@ func planSitePassword(ctx context.Context, c *client.Client, p *Plan, au *crdt.A
 }
 
 // warnProtectedPorts names a further public port that a ship puts behind the password. It may not speak HTTP.
-func warnProtectedPorts(ctx context.Context, p *Plan, next *crdt.Spec) {
+func warnProtectedPorts(ctx context.Context, p *Plan, next *appspec.Spec) {
 	if next.Labels[sitepass.Label] == "" || p.request.Spec != nil { // a restore keeps what the owner has chosen
 		return
 	}

@@ -19,6 +19,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/protocol/text/progress"
 	"github.com/formthefog/formation/cmd/internal/protocol/text/usererr"
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/internal/fence"
 	"github.com/formthefog/formation/internal/idle"
@@ -34,13 +35,13 @@ type planner struct {
 
 	author  *crdt.Author
 	name    string
-	request Request     // the plan's, with the chosen SSH keys
-	base    crdt.Spec   // the request's Spec, or else the instance's
-	grant   *crdt.Grant // nil for an ordinary instance
+	request Request        // the plan's, with the chosen SSH keys
+	base    appspec.Spec   // the request's Spec, or else the instance's
+	grant   *appspec.Grant // nil for an ordinary instance
 
 	now     api.Instance // zero for a new instance
 	serving edit.ServingRelease
-	inUse   crdt.Spec // the release whose disk the ship keeps or sets aside
+	inUse   appspec.Spec // the release whose disk the ship keeps or sets aside
 	disk    DiskChoice
 
 	fence    fence.Fence
@@ -48,7 +49,7 @@ type planner struct {
 	sleep    idle.Seconds
 	hosts    hosting.Choice
 	voters   []stmt.Key
-	prove    func(*crdt.Spec)
+	prove    func(*appspec.Spec)
 
 	sealer      *variables.Sealer // nil for a new instance, whose ID is not known yet
 	hasPassword bool
@@ -256,7 +257,7 @@ func (pl *planner) reviewPlan(ctx context.Context) error {
 }
 
 // setRelease writes the choices that precede planPolicy into a spec.
-func (pl *planner) setRelease(s *crdt.Spec) {
+func (pl *planner) setRelease(s *appspec.Spec) {
 	p, r := pl.plan, pl.request
 	switch {
 	case r.Swap != nil:
@@ -300,7 +301,7 @@ func (pl *planner) setRelease(s *crdt.Spec) {
 }
 
 // changeSpec writes all choices into a spec.
-func (pl *planner) changeSpec(s *crdt.Spec) {
+func (pl *planner) changeSpec(s *appspec.Spec) {
 	p, r := pl.plan, pl.request
 	pl.setRelease(s)
 	pl.prove(s)

@@ -11,7 +11,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/protocol/api"
 	"github.com/formthefog/formation/cmd/internal/protocol/appinfo"
 	"github.com/formthefog/formation/cmd/internal/protocol/text/usererr"
-	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/place"
 	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/crdt/reach"
@@ -52,7 +52,7 @@ func (r Reach) check() error {
 }
 
 // chooseNetworks returns the networks of s, the spec after a change. mine are the owner's instances before it.
-func (r Reach) chooseNetworks(c *client.Client, s *crdt.Spec, isNew bool, mine []crdt.Spec) ([]string, error) {
+func (r Reach) chooseNetworks(c *client.Client, s *appspec.Spec, isNew bool, mine []appspec.Spec) ([]string, error) {
 	project, all := s.Env[appinfo.ProjectVariable], s.Networks
 	limited, err := c.HasLimitedKey()
 	switch {
@@ -86,23 +86,23 @@ func (r Reach) chooseNetworks(c *client.Client, s *crdt.Spec, isNew bool, mine [
 
 // firstNetworks returns those of a service that has none yet. A project that an older version has deployed keeps its
 // peers, until its owner separates it.
-func firstNetworks(project string, isOlder bool, mine []crdt.Spec) []string {
-	if isOlder || slices.ContainsFunc(listSiblings(mine, project), func(s crdt.Spec) bool { return reach.HasFormerDefault(s.Networks) }) {
+func firstNetworks(project string, isOlder bool, mine []appspec.Spec) []string {
+	if isOlder || slices.ContainsFunc(listSiblings(mine, project), func(s appspec.Spec) bool { return reach.HasFormerDefault(s.Networks) }) {
 		return []string{reach.FormerDefault, reach.ProjectNetwork(project)}
 	}
 	return []string{reach.ProjectNetwork(project)}
 }
 
 // listSiblings returns the services of a project, without its tasks and copies.
-func listSiblings(mine []crdt.Spec, project string) []crdt.Spec {
-	return lists.Filter(mine, func(s crdt.Spec) bool {
+func listSiblings(mine []appspec.Spec, project string) []appspec.Spec {
+	return lists.Filter(mine, func(s appspec.Spec) bool {
 		return s.Env[appinfo.ProjectVariable] == project && s.Labels[plan.TasksLabel] == "" && !s.Private
 	})
 }
 
 // apply writes the choices into a spec. An older guest obeys no networks, and a confidential one reads its public
 // ports when it boots, so those restart.
-func (r Reach) apply(s *crdt.Spec, networks []string) {
+func (r Reach) apply(s *appspec.Spec, networks []string) {
 	was := *s
 	s.Networks = networks
 	if r.Private != nil {
@@ -116,7 +116,7 @@ func (r Reach) apply(s *crdt.Spec, networks []string) {
 
 // joinSiblings gives the project's own network to those services of an older project that lack it, so that they stay
 // the peers of one that leaves the default network.
-func (r Reach) joinSiblings(ctx context.Context, c *client.Client, s crdt.Spec, mine []crdt.Spec) error {
+func (r Reach) joinSiblings(ctx context.Context, c *client.Client, s appspec.Spec, mine []appspec.Spec) error {
 	project := s.Env[appinfo.ProjectVariable]
 	if r.Networks == nil || project == "" {
 		return nil
@@ -125,7 +125,7 @@ func (r Reach) joinSiblings(ctx context.Context, c *client.Client, s crdt.Spec, 
 		if other.ID == s.ID || len(other.Networks) > 0 {
 			continue
 		}
-		err := edit.Spec(ctx, c, api.Instance{ID: other.ID, Name: other.Name, Owner: other.Owner}, func(s *crdt.Spec) {
+		err := edit.Spec(ctx, c, api.Instance{ID: other.ID, Name: other.Name, Owner: other.Owner}, func(s *appspec.Spec) {
 			if len(s.Networks) == 0 {
 				s.Networks = firstNetworks(project, true, nil)
 			}

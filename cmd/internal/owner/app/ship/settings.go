@@ -27,6 +27,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/protocol/release"
 	"github.com/formthefog/formation/cmd/internal/protocol/text/usererr"
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/authors"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/crdt/variable"
@@ -68,8 +69,8 @@ type Settings struct {
 // Check also signs a trial spec with a throwaway key. This finds settings that do not fit into a
 // statement before anything is built.
 func (w Settings) Check(name string) error {
-	if w.Replicas < 0 || w.Replicas > crdt.MaxReplicas {
-		return usererr.Errorf(api.ExitUsage, "--replicas: %d is not between 1 and %d", w.Replicas, crdt.MaxReplicas)
+	if w.Replicas < 0 || w.Replicas > appspec.MaxReplicas {
+		return usererr.Errorf(api.ExitUsage, "--replicas: %d is not between 1 and %d", w.Replicas, appspec.MaxReplicas)
 	}
 	if err := cmp.Or(w.Reach.check(), w.Env.Check("--env", checkEnv), w.Labels.Check("--label", checkLabel), edit.RefuseReservedLabels(w.Labels.Drop, name)); err != nil {
 		return err
@@ -85,7 +86,7 @@ func (w Settings) Check(name string) error {
 	if err != nil {
 		return fmt.Errorf("validate the flags: %w", err)
 	}
-	spec := crdt.Spec{Name: cmp.Or(name, "x")}
+	spec := appspec.Spec{Name: cmp.Or(name, "x")}
 	w.Change(&spec)
 	for _, name := range appinfo.ListPlainVariables(spec.Env) {
 		sealed, _, err := variable.Seal(key, stmt.KeyOf(key), "", name, spec.Env[name])
@@ -104,7 +105,7 @@ func (w Settings) Check(name string) error {
 
 // sealVariables seals those of an existing instance's variables that the settings name, and its new jobs. If s is a new
 // release, it seals all.
-func (w Settings) sealVariables(sealer *variables.Sealer, s, before *crdt.Spec) {
+func (w Settings) sealVariables(sealer *variables.Sealer, s, before *appspec.Spec) {
 	s.Env = sealer.Seal(s.Env, before.Env, func(name string) bool { _, isSet := w.Env.Set[name]; return isSet })
 	sealsAll := w.SealVariables || s.Pack != before.Pack || !maps.Equal(release.Variables(*s), release.Variables(*before))
 	s.Jobs = sealer.SealJobs(s.Jobs, before.Jobs, sealsAll)
@@ -155,12 +156,12 @@ func ParseEdits(flag string, list []string) (client.Edits, error) {
 
 // release writes the pack and the settings into a spec. An update keeps the settings that it does
 // not mention.
-func (r Request) release(s *crdt.Spec, id cid.Cid, root *store.Root, update bool) {
+func (r Request) release(s *appspec.Spec, id cid.Cid, root *store.Root, update bool) {
 	jobspec.Replace(s, r.chooseJobs(s, root))
 	s.Pack = id.String() // so the jobs stay
 	edit.SetSpecPack(s, id, root)
 	if !update || r.Starts {
-		s.Phase = crdt.PhaseRunning
+		s.Phase = appspec.PhaseRunning
 	}
 	if !update || !r.InPlace {
 		s.Replicas = cmp.Or(root.Run.Replicas, s.Replicas, defaultReplicas(root))
@@ -169,7 +170,7 @@ func (r Request) release(s *crdt.Spec, id cid.Cid, root *store.Root, update bool
 }
 
 // Change writes the settings into a spec, except the voters, the copies, the fence and the reach.
-func (w Settings) Change(s *crdt.Spec) {
+func (w Settings) Change(s *appspec.Spec) {
 	if w.Replicas > 0 {
 		s.Replicas = w.Replicas
 	}
@@ -254,7 +255,7 @@ func UpdateAs(ctx context.Context, c *client.Client, i api.Instance, r Request) 
 		}
 	}
 	var voters []stmt.Key
-	if w.Voters.IsGiven() || hosts.IsMade() || hasFence && after.Partition == crdt.PartitionFence {
+	if w.Voters.IsGiven() || hosts.IsMade() || hasFence && after.Partition == appspec.PartitionFence {
 		if voters, err = hosting.ChooseVoters(ctx, c, w.Voters, after.Partition, after); err != nil {
 			return err
 		}
@@ -277,7 +278,7 @@ func UpdateAs(ctx context.Context, c *client.Client, i api.Instance, r Request) 
 			return err
 		}
 	}
-	change := func(s *crdt.Spec) {
+	change := func(s *appspec.Spec) {
 		latest := *s
 		w.Change(s)
 		w.sealVariables(sealer, s, &latest)
@@ -330,7 +331,7 @@ func UpdateAs(ctx context.Context, c *client.Client, i api.Instance, r Request) 
 }
 
 // planShipDomains joins the domains of a request with those of its Formfile.
-func planShipDomains(ctx context.Context, c *client.Client, r Request, next crdt.Spec, au *crdt.Author) ([]string, error) {
+func planShipDomains(ctx context.Context, c *client.Client, r Request, next appspec.Spec, au *crdt.Author) ([]string, error) {
 	e := r.Domains
 	if r.Draft.HasFormfile && !r.Pack.Defined() {
 		e.File, e.HasFile = r.Draft.Domains, true

@@ -14,6 +14,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/owner/conn/client/clienttest"
 	"github.com/formthefog/formation/cmd/internal/protocol/api"
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/store"
 	storerun "github.com/formthefog/formation/store/run"
@@ -37,7 +38,7 @@ func TestOnlyAnEphemeralAppDefaultsToTwoReplicas(t *testing.T) {
 		var root store.Root
 		root.Run.Replicas, root.Run.Volumes = c.formfile, make([]storerun.Volume, c.volumes)
 		root.Run.Ephemeral = c.ephemeral
-		spec := crdt.Spec{Replicas: c.running}
+		spec := appspec.Spec{Replicas: c.running}
 		Request{Settings: Settings{Replicas: c.flag}}.release(&spec, cid.MustParse(clienttest.SomePack), &root, c.running > 0)
 		if spec.Replicas != c.want {
 			t.Errorf("%+v: %d replicas", c, spec.Replicas)
@@ -54,7 +55,7 @@ func TestShipOverridesCanBeRemoved(t *testing.T) {
 		return e
 	}
 	id, root := cid.MustParse(clienttest.SomePack), &store.Root{Run: store.RunConfig{VCPU: 1, Replicas: 3}}
-	var s crdt.Spec
+	var s appspec.Spec
 	first := Request{Settings: Settings{Env: read("--env", "A=1", "B=2"), Labels: read("--label", "zone=a"), SSHKeys: []string{"own", "mate"}, Replicas: 5}}
 	first.release(&s, id, root, false)
 	if s.Replicas != 5 || len(s.Env) != 2 || s.Labels["zone"] != "a" || !slices.Equal(s.SSHKeys, []string{"own", "mate"}) {
@@ -89,8 +90,8 @@ func TestAShipReplacesOnlyAnEqualAddedJobAndARollbackReturnsIt(t *testing.T) {
 	first, second := clienttest.PutPack(t, c, "a"), clienttest.PutPack(t, c, "b")
 	var built store.Root
 	built.Run.Jobs = []storerun.Job{{Name: "dump", Cron: "@hourly", Command: []string{"true"}}}
-	own := crdt.Job{Cron: "@daily", Command: []string{"pg_dumpall"}}
-	before := crdt.Spec{Name: "db", Pack: first.String(), Generation: 2, Jobs: map[string]crdt.Job{"dump": own, "removed": own}}
+	own := appspec.Job{Cron: "@daily", Command: []string{"pg_dumpall"}}
+	before := appspec.Spec{Name: "db", Pack: first.String(), Generation: 2, Jobs: map[string]appspec.Job{"dump": own, "removed": own}}
 	shipped := before
 	Request{Pack: second}.release(&shipped, second, &built, true)
 	must(t, shipped.SetFallback(&before, nil, time.Minute))
@@ -103,10 +104,10 @@ func TestAShipReplacesOnlyAnEqualAddedJobAndARollbackReturnsIt(t *testing.T) {
 	must(t, shipped.SetFallback(&before, nil, time.Minute))
 	must(t, CheckJobs(t.Context(), c, before, shipped, api.Instance{}))
 	delete(shipped.Jobs, "removed")
-	for how, goBack := range map[string]func(*crdt.Spec){
-		"by the nodes":     func(s *crdt.Spec) { *s, _ = s.Previous() },
-		"with the disks":   func(s *crdt.Spec) { edit.SetSpecPack(s, first, &store.Root{}) },
-		"with empty disks": func(s *crdt.Spec) { Request{Pack: first, IsRollback: true}.release(s, first, &store.Root{}, true) },
+	for how, goBack := range map[string]func(*appspec.Spec){
+		"by the nodes":     func(s *appspec.Spec) { *s, _ = s.Previous() },
+		"with the disks":   func(s *appspec.Spec) { edit.SetSpecPack(s, first, &store.Root{}) },
+		"with empty disks": func(s *appspec.Spec) { Request{Pack: first, IsRollback: true}.release(s, first, &store.Root{}, true) },
 	} {
 		s := shipped
 		goBack(&s)

@@ -29,6 +29,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/protocol/text/progress"
 	"github.com/formthefog/formation/cmd/internal/protocol/text/usererr"
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/internal/fence"
 	"github.com/formthefog/formation/store"
@@ -51,14 +52,14 @@ type Request struct {
 	// Spec is the complete spec of a new instance, as from a backup. It implies New. The pack's
 	// settings do not change it, but Name, Settings and the pack's CID do. Without a Disk or
 	// Voters, it gets new ones.
-	Spec *crdt.Spec
+	Spec *appspec.Spec
 	// BuildsOn is the spec from whose release the request has taken files or variables. If the instance
 	// has another release by now, the ship fails with await.ErrOvertaken. It may be nil.
-	BuildsOn *crdt.Spec
+	BuildsOn *appspec.Spec
 	// Swap changes only an instance's pack and disk.
 	Swap *Swap
 	// Conditions replace the default grant of a new confidential instance. It may be nil.
-	Conditions *crdt.Grant
+	Conditions *appspec.Grant
 	// LeastFence narrows the fence, unless Settings.Fence says otherwise.
 	LeastFence fence.Fence
 	// Predecessors pass their protection on. Without any, a new instance follows the last deleted one of its name.
@@ -90,8 +91,8 @@ type Request struct {
 	InPlace     bool           // an update keeps the instance's number of replicas
 	Hold        *time.Duration // for Run; nil means await.DefaultHold
 
-	Order      func(*crdt.Spec) // see checkpoints.signOrder; nil: the volumes stay
-	IsRollback bool             // the pack's REPLICATE does not count, and the previous release's jobs return
+	Order      func(*appspec.Spec) // see checkpoints.signOrder; nil: the volumes stay
+	IsRollback bool                // the pack's REPLICATE does not count, and the previous release's jobs return
 }
 
 // verb names the request's release in its record.
@@ -119,8 +120,8 @@ func (r Request) Check() error {
 	switch {
 	case r.KeepDisk && r.NewDisk:
 		return usererr.Errorf(api.ExitUsage, "--keep-disk and --new-disk cannot be combined")
-	case r.ReadyWithin < 0 || r.ReadyWithin > crdt.MaxReadyWithin:
-		return usererr.Errorf(api.ExitUsage, "--ready-within: %s is not between 0 and %s", r.ReadyWithin, crdt.MaxReadyWithin).Hint("for example: --ready-within 10m")
+	case r.ReadyWithin < 0 || r.ReadyWithin > appspec.MaxReadyWithin:
+		return usererr.Errorf(api.ExitUsage, "--ready-within: %s is not between 0 and %s", r.ReadyWithin, appspec.MaxReadyWithin).Hint("for example: --ready-within 10m")
 	case r.Hold != nil && *r.Hold < 0:
 		return usererr.Errorf(api.ExitUsage, "--hold: %s is negative", *r.Hold)
 	}
@@ -137,8 +138,8 @@ func (r Request) Check() error {
 
 // Plan is what a ship would change. Its fields are for reading.
 type Plan struct {
-	Before, After crdt.Spec // Before.ID is "" for a new instance
-	Serving       crdt.Spec // Before, or the previous release if the nodes have undone Before
+	Before, After appspec.Spec // Before.ID is "" for a new instance
+	Serving       appspec.Spec // Before, or the previous release if the nodes have undone Before
 	Pack          cid.Cid
 	Root          *store.Root
 	ReplacesDisk  bool     // replicas that have data start with empty disks; the old ones are set aside
@@ -153,13 +154,13 @@ type Plan struct {
 
 	request   Request
 	origin    string // see planOrigin
-	change    func(*crdt.Spec)
+	change    func(*appspec.Spec)
 	had       []crdt.Secret
 	leftSlots []int                       // see hosting.FindLeftSlots
 	author    atomic.Pointer[crdt.Author] // with the statements that the plan was made from, until Apply
 
 	predecessors     []Source
-	inheritedBackups crdt.Backups
+	inheritedBackups appspec.Backups
 
 	dropsEmptyDisk bool   // see CheckShownPlan
 	keptSize       uint64 // see DiskChoice.size

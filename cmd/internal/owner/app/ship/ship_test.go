@@ -23,6 +23,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/protocol/api"
 	"github.com/formthefog/formation/cmd/internal/protocol/keystore"
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/names"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/internal/testing/testtier"
@@ -143,7 +144,7 @@ func TestShipCreatesAnInstanceFromItsSpec(t *testing.T) {
 	t.Parallel()
 	n := clienttest.NewNode(t)
 	c := n.Dial()
-	spec := crdt.Spec{Name: "db", Replicas: 1, Phase: crdt.PhaseRunning, VCPU: 3, Region: "eu", Env: map[string]string{"A": "1", "B": "2"}}
+	spec := appspec.Spec{Name: "db", Replicas: 1, Phase: appspec.PhaseRunning, VCPU: 3, Region: "eu", Env: map[string]string{"A": "1", "B": "2"}}
 	r := ship.Request{Pack: clienttest.PutPack(t, c, "one"), Spec: &spec, Secrets: []edit.Secret{{Name: "KEY", Value: []byte("x")}}, Settings: ship.Settings{Env: client.Edits{Drop: []string{"B"}}}}
 	id := shiptest.Apply(t, c, r)
 	got := variables.Reveal(c, n.Instances()[0])
@@ -181,7 +182,7 @@ func TestAShipCannotTakeTheNameOfAServiceInASharedVM(t *testing.T) {
 	t.Parallel()
 	n := clienttest.NewNode(t)
 	c := n.Dial()
-	must(t, edit.Spec(t.Context(), c, n.AddInstance("shop-side"), func(s *crdt.Spec) {
+	must(t, edit.Spec(t.Context(), c, n.AddInstance("shop-side"), func(s *appspec.Spec) {
 		s.Env = map[string]string{names.ServicesVariable: names.FormatServices("side", []string{"side", "web"})}
 	}))
 	pack := clienttest.PutPack(t, c, "other files")

@@ -10,7 +10,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/protocol/api"
 	"github.com/formthefog/formation/cmd/internal/protocol/text/progress"
 	"github.com/formthefog/formation/cmd/internal/protocol/text/usererr"
-	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 )
 
 // CheckShownPlan precedes Apply for a plan that a person has taken time to read. Its error wraps
@@ -71,7 +71,7 @@ func WarnPlannedQuota(ctx context.Context, c *client.Client, p *Plan) (over []st
 }
 
 // withKeptSize returns the planned spec with the size that its replicas would really have.
-func (p *Plan) withKeptSize() crdt.Spec {
+func (p *Plan) withKeptSize() appspec.Spec {
 	s := p.After
 	s.DiskBytes = max(s.DiskBytes, p.keptSize)
 	return s

@@ -5,7 +5,7 @@ import (
 
 	"github.com/formthefog/formation/cmd/internal/protocol/api"
 	"github.com/formthefog/formation/cmd/internal/protocol/text/usererr"
-	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 )
 
 // planSleep follows the file only where it differs from that of the present pack. So the later of a flag and an edit wins.
@@ -32,7 +32,7 @@ func (pl *planner) planSleep(ctx context.Context) error {
 }
 
 // checkSleep refuses a sleep that no node could give.
-func checkSleep(after crdt.Spec) error {
+func checkSleep(after appspec.Spec) error {
 	if after.Sleep != 0 && !after.CanSleep() {
 		return usererr.Errorf(api.ExitUsage, "%s cannot sleep, because it is confidential or has PARTITION fence; nothing was changed", after.Name).
 			Hint("to keep it awake, delete the setting from its file, or add --sleep off")

@@ -12,14 +12,14 @@ import (
 	"github.com/formthefog/formation/cmd/internal/protocol/appinfo"
 	"github.com/formthefog/formation/cmd/internal/protocol/keystore"
 	"github.com/formthefog/formation/cmd/internal/protocol/text/progress"
-	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/internal/lists"
 )
 
 // ChooseSSHKeys turns the keys of a request into all keys that an instance has afterwards (decision 75).
 // A limited key only adds to them, or its ship would lock the owner out.
-func (w *Settings) ChooseSSHKeys(ctx context.Context, c *client.Client, before crdt.Spec) error {
+func (w *Settings) ChooseSSHKeys(ctx context.Context, c *client.Client, before appspec.Spec) error {
 	key, err := c.Key()
 	if err != nil || w.KeepSSHKeys {
 		return err
@@ -67,10 +67,10 @@ func (w *Settings) ChooseSSHKeys(ctx context.Context, c *client.Client, before c
 			w.kitKeys = append(w.kitKeys, mark(line))
 		}
 	}
-	for _, r := range readers.ListKeys(nil, crdt.Spec{SSHKeys: kept}) {
+	for _, r := range readers.ListKeys(nil, appspec.Spec{SSHKeys: kept}) {
 		progress.Note(ctx, KindInherited, "%s keeps the SSH key %s of another kit\nhint: to remove such keys: {form update %[1]s --ssh-key none}", before.Name, r.Name)
 	}
-	for _, r := range readers.ListKeys(nil, crdt.Spec{SSHKeys: lost}) {
+	for _, r := range readers.ListKeys(nil, appspec.Spec{SSHKeys: lost}) {
 		progress.Note(ctx, KindInherited, "%s loses the SSH key %s, which neither --ssh-key nor this kit names", before.Name, r.Name)
 	}
 	return nil

@@ -19,6 +19,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/protocol/text/progress"
 	"github.com/formthefog/formation/cmd/internal/protocol/text/usererr"
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/internal/lists"
@@ -56,7 +57,7 @@ func (cs certificates) listIngresses(ctx context.Context) (all, own []stmt.Key, 
 	if err != nil {
 		return nil, nil, err
 	}
-	isProven, err := hosting.Verify(ctx, c, crdt.Spec{Owner: cs.owner, Operators: []stmt.Key{cs.owner}})
+	isProven, err := hosting.Verify(ctx, c, appspec.Spec{Owner: cs.owner, Operators: []stmt.Key{cs.owner}})
 	if err != nil {
 		return nil, nil, err
 	}
@@ -64,7 +65,7 @@ func (cs certificates) listIngresses(ctx context.Context) (all, own []stmt.Key, 
 	if err != nil {
 		return nil, nil, err
 	}
-	trustsAll := !self.Network.Public && !self.Network.Open && !slices.ContainsFunc(au.Instances(), func(s crdt.Spec) bool { return len(s.Operators) > 0 })
+	trustsAll := !self.Network.Public && !self.Network.Open && !slices.ContainsFunc(au.Instances(), func(s appspec.Spec) bool { return len(s.Operators) > 0 })
 	nodes, err := c.API().Nodes(ctx)
 	for _, n := range nodes {
 		if _, isIngress := n.Labels[nodelabel.Ingress]; !isIngress {

@@ -16,7 +16,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/protocol/sitepass"
 	"github.com/formthefog/formation/cmd/internal/protocol/text/progress"
 	"github.com/formthefog/formation/cmd/internal/protocol/text/usererr"
-	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/reach"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/internal/domain"
@@ -54,7 +54,7 @@ func List(ctx context.Context, c *client.Client) ([]Domain, error) {
 }
 
 // readServed returns a spec as ingress nodes serve it.
-func readServed(ctx context.Context, c *client.Client, s crdt.Spec) (crdt.Spec, error) {
+func readServed(ctx context.Context, c *client.Client, s appspec.Spec) (appspec.Spec, error) {
 	self, err := c.API().Node(ctx)
 	if err != nil {
 		return s, err
@@ -88,7 +88,7 @@ func signChange(ctx context.Context, c *client.Client, i api.Instance, e owndoma
 		if err != nil {
 			return err
 		}
-		signed, err := au.Set(id, func(s *crdt.Spec) { s.Domains = domains })
+		signed, err := au.Set(id, func(s *appspec.Spec) { s.Domains = domains })
 		if err != nil {
 			return client.ExplainSignError("sign the domains of "+spec.Name, spec.Name, err)
 		}

@@ -9,7 +9,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/owner/conn/client/clienttest"
 	"github.com/formthefog/formation/cmd/internal/protocol/api"
 	"github.com/formthefog/formation/cmd/internal/protocol/sitepass"
-	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/internal/domain"
 )
 
@@ -19,7 +19,7 @@ func TestMovingADomainAwayFromAPasswordIsRefused(t *testing.T) {
 	c := n.Dial()
 	site := func(name string, labels map[string]string) api.Instance {
 		i := n.AddInstance(name)
-		if err := edit.Spec(t.Context(), c, i, func(s *crdt.Spec) { s.Expose, s.Labels = []string{"80/tcp public"}, labels }); err != nil {
+		if err := edit.Spec(t.Context(), c, i, func(s *appspec.Spec) { s.Expose, s.Labels = []string{"80/tcp public"}, labels }); err != nil {
 			t.Fatal(err)
 		}
 		return i

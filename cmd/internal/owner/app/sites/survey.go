@@ -20,7 +20,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/protocol/nodelabel"
 	"github.com/formthefog/formation/cmd/internal/protocol/sitecert"
 	"github.com/formthefog/formation/cmd/internal/protocol/text/progress"
-	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/crdt/reach"
 	"github.com/formthefog/formation/crdt/stmt"
@@ -56,7 +56,7 @@ type Survey struct {
 
 // Ask asks the live ingress nodes that would serve an instance. It prefers the owner's own.
 func Ask(ctx context.Context, c *client.Client, i api.Instance) (Survey, error) {
-	s, spec := Survey{Instance: i}, &crdt.Spec{ID: i.ID, Owner: i.Owner}
+	s, spec := Survey{Instance: i}, &appspec.Spec{ID: i.ID, Owner: i.Owner}
 	nodes, err := c.API().Nodes(ctx)
 	if err != nil {
 		return s, err

@@ -14,7 +14,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/protocol/api"
 	"github.com/formthefog/formation/cmd/internal/protocol/appinfo"
 	"github.com/formthefog/formation/cmd/internal/protocol/text/advice"
-	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/internal/codes"
 )
@@ -107,7 +107,7 @@ func Remarks(i api.Instance, nodeName func(stmt.Key) string) []Remark {
 func remarksOnCopies(i api.Instance) (all []Remark) {
 	switch {
 	case slices.ContainsFunc(i.Protection, func(p api.Protection) bool { return p.HolderAbsent }): // the copies stay until a holder ends them
-	case appinfo.LacksCopies(i) && i.Spec.Replicate == crdt.ReplicateOff:
+	case appinfo.LacksCopies(i) && i.Spec.Replicate == appspec.ReplicateOff:
 		return []Remark{{Text: i.Name + ": its copies are off, so its data exists on one node only"}}
 	case appinfo.LacksCopies(i):
 		all = append(all, Remark{i.Name + ": its data exists on one node only", CopiesRemedy(i)})

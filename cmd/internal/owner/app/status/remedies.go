@@ -12,7 +12,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/protocol/api"
 	"github.com/formthefog/formation/cmd/internal/protocol/appinfo"
 	"github.com/formthefog/formation/cmd/internal/protocol/text/advice"
-	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/crdt/reach"
 	"github.com/formthefog/formation/internal/codes"
@@ -139,7 +139,7 @@ func secretRemedies(i api.Instance) (out []advice.Text) {
 			if !slices.ContainsFunc(out, up.Equal) {
 				out = append(out, up)
 			}
-		} else if crdt.SecretName(name) {
+		} else if appspec.SecretName(name) {
 			out = append(out, advice.Textf("to set the secret %s: {form secret set %s %[1]s}", name, i.Name))
 		} else {
 			out = append(out, advice.Textf("set its secrets; to list those that it has: {form secret ls %s}", i.Name))
@@ -167,6 +167,6 @@ func CopiesRemedy(i api.Instance) advice.Text {
 // SeparateRemedy takes a service that an older version has deployed off the default network. It keeps its other networks.
 func SeparateRemedy(i api.Instance) advice.Text {
 	own := reach.ProjectNetwork(i.Spec.Env[appinfo.ProjectVariable])
-	others := lists.Filter(reach.NetworksOf(&crdt.Spec{Networks: i.Spec.Networks}), func(name string) bool { return name != reach.DefaultNetwork && name != own })
+	others := lists.Filter(reach.NetworksOf(&appspec.Spec{Networks: i.Spec.Networks}), func(name string) bool { return name != reach.DefaultNetwork && name != own })
 	return advice.Textf("to let only its project reach it: {form update %s --network %s}", i.Name, strings.Join(append([]string{"project"}, others...), ","))
 }

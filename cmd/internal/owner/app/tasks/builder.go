@@ -25,6 +25,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/protocol/text/progress"
 	"github.com/formthefog/formation/cmd/internal/protocol/text/usererr"
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/fogvm/guestwire"
@@ -45,9 +46,9 @@ func isBuilder(env, labels map[string]string) bool {
 }
 
 // isIdleBuilder reports whether a builder is stopped, or was left behind by a killed form.
-func isIdleBuilder(s crdt.Spec, instances []api.Instance) bool {
+func isIdleBuilder(s appspec.Spec, instances []api.Instance) bool {
 	t, _ := guestwire.ParseTask(s.Env)
-	return s.Phase == crdt.PhaseStopped || slices.ContainsFunc(instances, func(i api.Instance) bool {
+	return s.Phase == appspec.PhaseStopped || slices.ContainsFunc(instances, func(i api.Instance) bool {
 		return i.ID == s.ID && i.Generation == s.Generation && isAbandoned(i, time.Since(time.Unix(t.Created, 0)))
 	})
 }
@@ -91,7 +92,7 @@ func attemptBuilder(ctx context.Context, c *client.Client, s *store.Store, site 
 	if err != nil {
 		return nil, err
 	}
-	var target crdt.Spec
+	var target appspec.Spec
 	for _, spec := range au.Instances() {
 		if spec.Name != site.Instance {
 			continue
@@ -171,8 +172,8 @@ func signBuilder(ctx context.Context, c *client.Client, s *store.Store, au *crdt
 		return t, err
 	}
 	t.Task = guestwire.Task{ID: strings.ToLower(rand.Text()), Source: builderSource, Created: time.Now().Unix()}
-	spec := crdt.Spec{
-		Name: "builder-" + t.ID[:6], Replicas: 1, Phase: crdt.PhaseRunning,
+	spec := appspec.Spec{
+		Name: "builder-" + t.ID[:6], Replicas: 1, Phase: appspec.PhaseRunning,
 		Env: map[string]string{guestwire.TaskVariable: t.String()}, Labels: map[string]string{plan.TasksLabel: plan.TasksRun},
 	}
 	edit.SetSpecPack(&spec, pack, root)
@@ -185,7 +186,7 @@ func signBuilder(ctx context.Context, c *client.Client, s *store.Store, au *crdt
 	var id string
 	if t.reused = where.idle != nil; t.reused {
 		id, spec.Name = where.idle.ID, where.idle.Name
-		t.statements, err = au.Set(id, func(s *crdt.Spec) { spec.Delegates = s.Delegates; *s = spec })
+		t.statements, err = au.Set(id, func(s *appspec.Spec) { spec.Delegates = s.Delegates; *s = spec })
 	} else {
 		id, t.statements, err = au.Create(spec)
 		edit.CompactDeletions(ctx, c, au)
@@ -220,7 +221,7 @@ func stopBuilder(ctx context.Context, c *client.Client, t signedTask) error {
 	if now, ok := appinfo.TaskOf(spec.Env, spec.Labels); !ok || now.ID != t.ID {
 		return nil
 	}
-	raws, err := au.Set(spec.ID, func(s *crdt.Spec) { s.Phase = crdt.PhaseStopped })
+	raws, err := au.Set(spec.ID, func(s *appspec.Spec) { s.Phase = appspec.PhaseStopped })
 	if err == nil && len(raws) > 0 {
 		_, err = c.API().Submit(ctx, raws)
 	}

@@ -15,6 +15,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/protocol/text/phrase"
 	"github.com/formthefog/formation/cmd/internal/protocol/text/usererr"
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/place"
 	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/crdt/stmt"
@@ -46,7 +47,7 @@ func (bs Builders) Arch(ctx context.Context, site packer.Site) (arch string, err
 	if err != nil {
 		return "", err
 	}
-	l, err := hosting.Load(ctx, c, crdt.Spec{Operators: hosts.Keys})
+	l, err := hosting.Load(ctx, c, appspec.Spec{Operators: hosts.Keys})
 	if err != nil {
 		return "", err
 	}
@@ -60,7 +61,7 @@ func (bs Builders) Arch(ctx context.Context, site packer.Site) (arch string, err
 
 // listBuildHosts returns the nodes that the owner trusts with a site's source. instance is the one that
 // will run the pack, and may be zero.
-func listBuildHosts(ctx context.Context, c *client.Client, site packer.Site, instance crdt.Spec) ([]api.Node, error) {
+func listBuildHosts(ctx context.Context, c *client.Client, site packer.Site, instance appspec.Spec) ([]api.Node, error) {
 	if site.OnNode && slices.Contains(site.Hosts, client.AnyHost) {
 		return nil, usererr.Errorf(api.ExitUsage, "--on %s cannot build, because the node sees the source and can change the result", client.AnyHost).
 			Hint("name a node that you trust; to list the nodes: {form node ls}")
@@ -75,7 +76,7 @@ func listBuildHosts(ctx context.Context, c *client.Client, site packer.Site, ins
 	if err != nil {
 		return nil, err
 	}
-	var s crdt.Spec
+	var s appspec.Spec
 	if s.Owner, err = c.Owner(); err != nil {
 		return nil, err
 	}
@@ -123,13 +124,13 @@ const (
 // A builderPlace is a node with room for a build.
 type builderPlace struct {
 	node api.Node
-	idle *crdt.Spec     // the builder to reuse; nil means a new one
+	idle *appspec.Spec  // the builder to reuse; nil means a new one
 	busy []string       // the names of the node's builders that are in use
 	size crdt.Resources // Disk is that of the cache
 }
 
 // sizeBuilder takes a part of what a node has free, within its limit for one owner. why is "" if it fits.
-func sizeBuilder(n api.Node, owner stmt.Key, idle *crdt.Spec) (size crdt.Resources, why string) {
+func sizeBuilder(n api.Node, owner stmt.Key, idle *appspec.Spec) (size crdt.Resources, why string) {
 	free := crdt.Resources{CPUs: n.CPUs, Memory: *cmp.Or(n.FreeMemory, &n.Memory), Disk: *cmp.Or(n.FreeDisk, &n.Disk)}
 	_, most := plan.LimitsIn(n.Labels)
 	if !plan.IsOperatorIn(n.Labels, owner) {
@@ -173,7 +174,7 @@ func placeBuilder(ctx context.Context, c *client.Client, au *crdt.Author, nodes 
 				p.idle = &s
 			}
 		}
-		why := hosting.WhyIneligible(crdt.Spec{Owner: owner, DiskBytes: builderDisk, Labels: archLabels(arch)}, hosting.ForCaller(c, n))
+		why := hosting.WhyIneligible(appspec.Spec{Owner: owner, DiskBytes: builderDisk, Labels: archLabels(arch)}, hosting.ForCaller(c, n))
 		switch {
 		case why != "":
 		case p.idle == nil && count >= maxBuilders:

@@ -11,6 +11,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/owner/pack/packer"
 	"github.com/formthefog/formation/cmd/internal/protocol/api"
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/place"
 	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/crdt/stmt"
@@ -23,7 +24,7 @@ func TestOnlyNodesThatTheOwnerTrustsBuild(t *testing.T) {
 	paris := n.Join("paris", clienttest.Key(10))
 	n.Join("rome", clienttest.Key(11))
 	c := n.Dial()
-	expect := func(site packer.Site, instance crdt.Spec, want string) {
+	expect := func(site packer.Site, instance appspec.Spec, want string) {
 		t.Helper()
 		nodes, err := listBuildHosts(t.Context(), c, site, instance)
 		must(t, err)
@@ -36,20 +37,20 @@ func TestOnlyNodesThatTheOwnerTrustsBuild(t *testing.T) {
 			t.Errorf("%+v may build on %q, want %q", site, names, want)
 		}
 	}
-	onParis := crdt.Spec{Operators: []stmt.Key{paris.Key}}
-	expect(packer.Site{}, crdt.Spec{}, "home") // on this machine
-	expect(packer.Site{Hosts: []string{client.AnyHost}}, crdt.Spec{}, "home")
+	onParis := appspec.Spec{Operators: []stmt.Key{paris.Key}}
+	expect(packer.Site{}, appspec.Spec{}, "home") // on this machine
+	expect(packer.Site{Hosts: []string{client.AnyHost}}, appspec.Spec{}, "home")
 	expect(packer.Site{}, onParis, "paris")
 	expect(packer.Site{Hosts: []string{"rome"}}, onParis, "rome")
 	_, err := admin.Vouch(t.Context(), c, admin.VouchRequest{Node: "rome"})
 	must(t, err)
-	expect(packer.Site{}, crdt.Spec{}, "home rome")
+	expect(packer.Site{}, appspec.Spec{}, "home rome")
 	_, err = admin.Vouch(t.Context(), c, admin.VouchRequest{Node: "rome", Undo: true})
 	must(t, err)
-	expect(packer.Site{}, crdt.Spec{}, "home")
+	expect(packer.Site{}, appspec.Spec{}, "home")
 	c = n.Dial(func(cfg *client.Config) { cfg.Hosts = client.Hosts{"paris"} })
-	expect(packer.Site{}, crdt.Spec{}, "paris")
-	if _, err := listBuildHosts(t.Context(), c, packer.Site{Hosts: []string{client.AnyHost}, OnNode: true}, crdt.Spec{}); client.ExitCode(err) != api.ExitUsage {
+	expect(packer.Site{}, appspec.Spec{}, "paris")
+	if _, err := listBuildHosts(t.Context(), c, packer.Site{Hosts: []string{client.AnyHost}, OnNode: true}, appspec.Spec{}); client.ExitCode(err) != api.ExitUsage {
 		t.Errorf("a build on any node: %v", err)
 	}
 }

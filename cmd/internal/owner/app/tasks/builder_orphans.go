@@ -13,7 +13,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/owner/pack/packs"
 	"github.com/formthefog/formation/cmd/internal/protocol/appinfo"
 	"github.com/formthefog/formation/cmd/internal/protocol/text/progress"
-	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 )
 
 // A node needs minutes to notice that the form of a builder was killed. So each form locks a file with the
@@ -64,7 +64,7 @@ func stopOrphans(ctx context.Context, c *client.Client) error {
 		return err
 	}
 	for _, s := range au.Instances() {
-		if t, _ := appinfo.TaskOf(s.Env, s.Labels); isBuilder(s.Env, s.Labels) && s.Phase != crdt.PhaseStopped && isOrphan(c, t.ID) {
+		if t, _ := appinfo.TaskOf(s.Env, s.Labels); isBuilder(s.Env, s.Labels) && s.Phase != appspec.PhaseStopped && isOrphan(c, t.ID) {
 			progress.Note(ctx, KindTask, "stopping %s, which an earlier build left running; its cache stays", s.Name)
 			releaseBuilder(ctx, c, signedTask{Task: t, spec: s})
 		}

@@ -6,7 +6,7 @@ import (
 
 	"github.com/formthefog/formation/cmd/internal/owner/conn/client/clienttest"
 	"github.com/formthefog/formation/cmd/internal/protocol/api"
-	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/fogvm/guestwire"
@@ -21,8 +21,8 @@ func TestARetryGetsTheCacheOfAKilledBuild(t *testing.T) {
 		au, err := c.LoadAuthorFor(ctx)
 		must(t, err)
 		task := guestwire.Task{ID: name, Source: builderSource, Created: time.Now().Unix()}
-		_, raws, err := au.Create(crdt.Spec{
-			Name: name, Pack: clienttest.SomePack, Replicas: 1, Phase: crdt.PhaseRunning, DiskBytes: builderDisk + minBuilderCache, Operators: []stmt.Key{node.Key},
+		_, raws, err := au.Create(appspec.Spec{
+			Name: name, Pack: clienttest.SomePack, Replicas: 1, Phase: appspec.PhaseRunning, DiskBytes: builderDisk + minBuilderCache, Operators: []stmt.Key{node.Key},
 			Env: map[string]string{guestwire.TaskVariable: task.String()}, Labels: map[string]string{plan.TasksLabel: plan.TasksRun},
 		})
 		must(t, err)

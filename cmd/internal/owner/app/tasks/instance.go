@@ -20,6 +20,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/protocol/text/progress"
 	"github.com/formthefog/formation/cmd/internal/protocol/text/usererr"
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/names"
 	"github.com/formthefog/formation/crdt/place"
 	"github.com/formthefog/formation/crdt/place/plan"
@@ -44,13 +45,13 @@ const (
 
 type signedTask struct {
 	guestwire.Task
-	spec       crdt.Spec
+	spec       appspec.Spec
 	statements [][]byte
 	reused     bool
 }
 
 // listIdleTasks lists the instances that wait for another task of source.
-func listIdleTasks(au *crdt.Author, source string) (idle []crdt.Spec) {
+func listIdleTasks(au *crdt.Author, source string) (idle []appspec.Spec) {
 	for _, s := range au.Instances() {
 		if t, ok := appinfo.TaskOf(s.Env, s.Labels); ok && t.Source == source && s.Replicas == 0 {
 			idle = append(idle, s)
@@ -61,17 +62,17 @@ func listIdleTasks(au *crdt.Author, source string) (idle []crdt.Spec) {
 
 // makeTaskSpec derives a task's instance from its source. The task may run only where the source
 // may, because it has the same secrets.
-func makeTaskSpec(source crdt.Spec, t guestwire.Task, r taskRequest) crdt.Spec {
+func makeTaskSpec(source appspec.Spec, t guestwire.Task, r taskRequest) appspec.Spec {
 	suffix := "-run-" + t.ID[:6]
-	s := crdt.Spec{
-		Name: source.Name[:min(len(source.Name), crdt.MaxWord-len(suffix))] + suffix,
-		Pack: source.Pack, Replicas: 1, Phase: crdt.PhaseRunning, SSHKeys: source.SSHKeys,
+	s := appspec.Spec{
+		Name: source.Name[:min(len(source.Name), appspec.MaxWord-len(suffix))] + suffix,
+		Pack: source.Pack, Replicas: 1, Phase: appspec.PhaseRunning, SSHKeys: source.SSHKeys,
 		VCPU: source.VCPU, MemoryBytes: source.MemoryBytes, Reservation: source.Reservation, DiskBytes: source.DiskBytes, GPU: source.GPU,
 		Networks: source.Networks, Region: source.Region, Operators: source.Operators, AnyHost: source.AnyHost, PackProofs: source.PackProofs, Grant: grant.Conditions(source.Grant),
 	}
 	s.Env = client.Edits{Set: map[string]string{guestwire.TaskVariable: t.String()}, Drop: appinfo.VolumesVariables}.ApplyTo(source.Env)
 	if r.Instance.Service != "" { // the node runs only that service of the pack
-		s.Name = r.Instance.Name[:min(len(r.Instance.Name), crdt.MaxWord-len(suffix))] + suffix
+		s.Name = r.Instance.Name[:min(len(r.Instance.Name), appspec.MaxWord-len(suffix))] + suffix
 		s.Env = client.Edits{Set: map[string]string{appinfo.ServiceVariable: r.Instance.Service}, Drop: []string{names.ServicesVariable}}.ApplyTo(s.Env)
 	}
 	s.Labels = client.Edits{Set: map[string]string{plan.TasksLabel: plan.TasksRun}, Drop: []string{plan.VolumesLabel, plan.CopiesLabel}}.ApplyTo(source.Labels)
@@ -145,7 +146,7 @@ func signTask(ctx context.Context, c *client.Client, r taskRequest, reuse bool) 
 		return t, err
 	}
 	t.spec, _ = client.FindSpec(au, id)
-	if err := variables.Deliver(ctx, c, crdt.Spec{}, t.spec); err != nil {
+	if err := variables.Deliver(ctx, c, appspec.Spec{}, t.spec); err != nil {
 		return t, err
 	}
 	if err := c.LearnSigned(ctx, au, id); err != nil {
@@ -161,13 +162,13 @@ func signTask(ctx context.Context, c *client.Client, r taskRequest, reuse bool) 
 }
 
 // replaceSpec signs the spec of another task for an idle instance.
-func replaceSpec(c *client.Client, au *crdt.Author, idle, spec crdt.Spec) ([][]byte, error) {
+func replaceSpec(c *client.Client, au *crdt.Author, idle, spec appspec.Spec) ([][]byte, error) {
 	sealer, err := variables.NewSealer(c, idle.ID, &idle)
 	if err != nil {
 		return nil, err
 	}
 	spec.Env = sealer.Seal(spec.Env, idle.Env, variables.All)
-	return au.Set(idle.ID, func(s *crdt.Spec) {
+	return au.Set(idle.ID, func(s *appspec.Spec) {
 		if spec.Grant != nil && s.Grant != nil {
 			spec.Grant.Key = s.Grant.Key
 		}
@@ -207,7 +208,7 @@ func signIdleTask(au *crdt.Author, instance string) (raws [][]byte, err error) {
 		}
 		raws = append(raws, more...)
 	}
-	more, err := au.Set(instance, func(s *crdt.Spec) { s.Replicas = 0 })
+	more, err := au.Set(instance, func(s *appspec.Spec) { s.Replicas = 0 })
 	return append(raws, more...), err
 }
 

@@ -24,7 +24,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/protocol/appinfo"
 	"github.com/formthefog/formation/cmd/internal/protocol/text/progress"
 	"github.com/formthefog/formation/cmd/internal/protocol/text/usererr"
-	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/fogvm/guestwire"
 	"github.com/formthefog/formation/internal/codes"
@@ -48,8 +48,8 @@ type Request struct {
 type taskRequest struct {
 	Request
 	pack  cid.Cid
-	root  *store.Root      // nil means the instance's own pack
-	prove func(*crdt.Spec) // with root; see ship.ProvePack
+	root  *store.Root         // nil means the instance's own pack
+	prove func(*appspec.Spec) // with root; see ship.ProvePack
 	hosts hosting.Choice
 }
 
@@ -167,7 +167,7 @@ func chooseTaskHosts(ctx context.Context, c *client.Client, r Request) (hosting.
 	if err == nil {
 		hosts.Apply(&spec)
 		spec.DiskBytes = min(spec.DiskBytes, TaskDisk)
-		_, err = ship.PlanHostChange(ctx, c, crdt.Spec{}, spec, api.Instance{}, false)
+		_, err = ship.PlanHostChange(ctx, c, appspec.Spec{}, spec, api.Instance{}, false)
 	}
 	return hosts, err
 }

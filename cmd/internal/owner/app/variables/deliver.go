@@ -14,7 +14,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/protocol/api"
 	"github.com/formthefog/formation/cmd/internal/protocol/jobspec"
 	"github.com/formthefog/formation/cmd/internal/protocol/text/usererr"
-	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/crdt/variable"
 	"github.com/formthefog/formation/internal/lists"
@@ -23,7 +23,7 @@ import (
 
 // Deliver gives one node the keys of the values that after has and before lacks. Call it before after is submitted.
 // The other nodes get the keys from that one.
-func Deliver(ctx context.Context, c *client.Client, before, after crdt.Spec) error {
+func Deliver(ctx context.Context, c *client.Client, before, after appspec.Spec) error {
 	all, had := listSealed(after), listSealed(before)
 	added := lists.Filter(all, func(v variable.Sealed) bool { return !slices.Contains(had, v) })
 	if after.IsConfidential() && (len(added) > 0 || len(all) > 0 && after.Pack != before.Pack) {
@@ -39,7 +39,7 @@ func Deliver(ctx context.Context, c *client.Client, before, after crdt.Spec) err
 	return nil
 }
 
-func giveKeys(ctx context.Context, c *client.Client, s crdt.Spec, keys []api.VariableKey) error {
+func giveKeys(ctx context.Context, c *client.Client, s appspec.Spec, keys []api.VariableKey) error {
 	keepers, err := hosting.ListKeepers(ctx, c, s)
 	if err != nil {
 		return err
@@ -54,7 +54,7 @@ func giveKeys(ctx context.Context, c *client.Client, s crdt.Spec, keys []api.Var
 	return hosting.TryKeepers(ctx, c, keepers, func(_ stmt.Key, node *api.Client) error { return node.PutVariableKeys(ctx, keys) })
 }
 
-func listSealed(s crdt.Spec) []variable.Sealed {
+func listSealed(s appspec.Spec) []variable.Sealed {
 	return append(variable.ListSealed(s.ID, s.Env), jobspec.ListSealed(s.ID, s.Jobs)...)
 }
 
@@ -71,9 +71,9 @@ func listKeys(c *client.Client, values []variable.Sealed) (keys []api.VariableKe
 
 // Supply gives nodes the keys of an instance's release and of its fallback. The caller has verified that they run it.
 // It returns the number of values.
-func Supply(ctx context.Context, c *client.Client, s crdt.Spec, nodes []stmt.Key) (int, error) {
+func Supply(ctx context.Context, c *client.Client, s appspec.Spec, nodes []stmt.Key) (int, error) {
 	current := listKeys(c, listSealed(s))
-	keys := slices.Concat(current, listKeys(c, listSealed(crdt.Spec{ID: s.ID, Env: s.Fallback.Env, Jobs: s.Fallback.Jobs})))
+	keys := slices.Concat(current, listKeys(c, listSealed(appspec.Spec{ID: s.ID, Env: s.Fallback.Env, Jobs: s.Fallback.Jobs})))
 	if len(keys) == 0 || len(nodes) == 0 || s.IsConfidential() {
 		return 0, nil
 	}
@@ -94,7 +94,7 @@ func Supply(ctx context.Context, c *client.Client, s crdt.Spec, nodes []stmt.Key
 }
 
 // checkRuntime refuses a confidential release whose guests could not open its variables.
-func checkRuntime(ctx context.Context, c *client.Client, s crdt.Spec) error {
+func checkRuntime(ctx context.Context, c *client.Client, s appspec.Spec) error {
 	return c.WithStore(ctx, func(packs *store.Store) error {
 		root, err := c.ReadPackRoot(ctx, packs, s.Pack)
 		if err != nil || root == nil {

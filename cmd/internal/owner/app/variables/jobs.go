@@ -8,13 +8,13 @@ import (
 	"github.com/formthefog/formation/cmd/internal/owner/conn/client"
 	"github.com/formthefog/formation/cmd/internal/protocol/api"
 	"github.com/formthefog/formation/cmd/internal/protocol/jobspec"
-	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/variable"
 )
 
 // SealJobs returns jobs with sealed commands. A command that equals the one in before stays as it is there, so that it
 // makes no change. With sealsOlder, that holds only for those that were sealed.
-func (w *Sealer) SealJobs(jobs, before map[string]crdt.Job, sealsOlder bool) map[string]crdt.Job {
+func (w *Sealer) SealJobs(jobs, before map[string]appspec.Job, sealsOlder bool) map[string]appspec.Job {
 	jobs = maps.Clone(jobs)
 	for name, j := range jobs { // any order: the jobs are independent
 		value, was := jobspec.JoinCommand(j.Command), jobspec.JoinCommand(before[name].Command)
@@ -27,7 +27,7 @@ func (w *Sealer) SealJobs(jobs, before map[string]crdt.Job, sealsOlder bool) map
 }
 
 // OpenJobs returns the jobs of the instance with this ID in plain text. After an error, only the others are plain.
-func OpenJobs(c *client.Client, id string, jobs map[string]crdt.Job) (_ map[string]crdt.Job, failure error) {
+func OpenJobs(c *client.Client, id string, jobs map[string]appspec.Job) (_ map[string]appspec.Job, failure error) {
 	jobs = maps.Clone(jobs)
 	for name, j := range jobs { // any order: any error will do
 		var err error

@@ -14,6 +14,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/protocol/api"
 	"github.com/formthefog/formation/cmd/internal/protocol/appinfo"
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/instancekey"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/crdt/variable"
@@ -32,7 +33,7 @@ type Sealer struct {
 }
 
 // NewSealer returns the Sealer for the instance with this ID. s is its spec, or the one that is about to create it.
-func NewSealer(c *client.Client, id string, s *crdt.Spec) (*Sealer, error) {
+func NewSealer(c *client.Client, id string, s *appspec.Spec) (*Sealer, error) {
 	key, err := c.Key()
 	if err != nil {
 		return nil, err
@@ -78,7 +79,7 @@ func (w *Sealer) sealValue(name, value, before string) string {
 func All(string) bool { return true }
 
 // SealNew seals all variables and jobs of a spec that au is about to create, and gives it the ID that it will get.
-func SealNew(c *client.Client, au *crdt.Author, s *crdt.Spec) error {
+func SealNew(c *client.Client, au *crdt.Author, s *appspec.Spec) error {
 	id, err := au.NextID(*s)
 	if err != nil {
 		return err
@@ -123,7 +124,7 @@ func Open(c *client.Client, id string, env map[string]string) (_ map[string]stri
 }
 
 // Reveal returns a spec to show or to compare, in which only those variables are sealed that the caller cannot open.
-func Reveal(c *client.Client, s crdt.Spec) crdt.Spec {
+func Reveal(c *client.Client, s appspec.Spec) appspec.Spec {
 	s.Env = maps.Clone(s.Env)
 	for _, v := range variable.ListSealed(s.ID, s.Env) {
 		if value, _, err := open(c, v); err == nil {
@@ -139,7 +140,7 @@ func RevealIn(c *client.Client, i api.Instance) api.Instance {
 	if len(i.Spec.SealedEnv)+len(i.Spec.Jobs) == 0 || !c.IsOwn(i.Owner) || !c.HasKeyAtHand() {
 		return i
 	}
-	i.Spec.Env, i.Spec.SealedEnv = api.SplitVariables(Reveal(c, crdt.Spec{ID: i.ID, Env: i.Spec.AllVariables()}).Env)
+	i.Spec.Env, i.Spec.SealedEnv = api.SplitVariables(Reveal(c, appspec.Spec{ID: i.ID, Env: i.Spec.AllVariables()}).Env)
 	i.Spec.Jobs = lists.Map(i.Spec.Jobs, func(j api.Job) api.Job { return RevealJob(c, i.ID, j) })
 	return i
 }

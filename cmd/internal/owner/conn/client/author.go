@@ -11,6 +11,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/protocol/api"
 	"github.com/formthefog/formation/cmd/internal/protocol/text/usererr"
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/authors"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/internal/lists"
@@ -18,10 +19,10 @@ import (
 
 // LoadSpec returns an instance's spec from the owner's statements. An api.Instance
 // omits the keys that its node does not know.
-func (c *Client) LoadSpec(ctx context.Context, i api.Instance) (*crdt.Author, crdt.Spec, error) {
+func (c *Client) LoadSpec(ctx context.Context, i api.Instance) (*crdt.Author, appspec.Spec, error) {
 	au, err := c.LoadAuthorFor(ctx)
 	if err != nil {
-		return nil, crdt.Spec{}, err
+		return nil, appspec.Spec{}, err
 	}
 	spec, ok := FindSpec(au, i.ID)
 	if !ok {
@@ -115,8 +116,8 @@ func (c *Client) RequireOwner(i api.Instance) error {
 }
 
 // FindSpec returns the spec of one of the author's instances.
-func FindSpec(au *crdt.Author, id string) (crdt.Spec, bool) {
-	return lists.Find(au.Instances(), func(s crdt.Spec) bool { return s.ID == id })
+func FindSpec(au *crdt.Author, id string) (appspec.Spec, bool) {
+	return lists.Find(au.Instances(), func(s appspec.Spec) bool { return s.ID == id })
 }
 
 // SignTimeout limits the time between asking a node to switch volumes and signing the change that

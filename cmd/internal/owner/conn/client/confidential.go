@@ -11,6 +11,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/protocol/text/progress"
 	"github.com/formthefog/formation/cmd/internal/protocol/text/usererr"
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/crdt/stmt"
 )
@@ -62,8 +63,8 @@ func (c *Client) IsOwn(owner stmt.Key) bool {
 }
 
 // LearnSpec takes note of a spec that is verified, or that a node has accepted from this client.
-func (c *Client) LearnSpec(ctx context.Context, network stmt.NetworkID, s crdt.Spec) {
-	if old, has := c.specs.Load(s.ID); !has || old.(crdt.Spec).Generation <= s.Generation {
+func (c *Client) LearnSpec(ctx context.Context, network stmt.NetworkID, s appspec.Spec) {
+	if old, has := c.specs.Load(s.ID); !has || old.(appspec.Spec).Generation <= s.Generation {
 		c.specs.Store(s.ID, s)
 	}
 	if !s.IsConfidential() {
@@ -99,36 +100,36 @@ func (c *Client) remember(ctx context.Context, owner stmt.Key, id string, isLast
 }
 
 // VerifiedSpec returns the signed spec of one of the caller's instances. It may be as old as the Client.
-func (c *Client) VerifiedSpec(ctx context.Context, id string) (crdt.Spec, error) {
+func (c *Client) VerifiedSpec(ctx context.Context, id string) (appspec.Spec, error) {
 	if _, has := c.specs.Load(id); !has {
 		owner, err := c.Owner()
 		if err == nil {
 			_, err = c.LoadSpecs(ctx, owner)
 		}
 		if err != nil {
-			return crdt.Spec{}, err
+			return appspec.Spec{}, err
 		}
 	}
 	if s, has := c.specs.Load(id); has {
-		return s.(crdt.Spec), c.checkQuery(s.(crdt.Spec))
+		return s.(appspec.Spec), c.checkQuery(s.(appspec.Spec))
 	}
-	return crdt.Spec{}, usererr.Errorf(api.ExitNotFound, "the connected node has no signed spec of the instance %.40q, so nothing was sent to it", id).
+	return appspec.Spec{}, usererr.Errorf(api.ExitNotFound, "the connected node has no signed spec of the instance %.40q, so nothing was sent to it", id).
 		Hint("unless the instance was just deleted, distrust that node, and choose another with --peer")
 }
 
 // KnownSpec returns the spec of an instance that this Client has already verified, or the zero value. It asks no node.
-func (c *Client) KnownSpec(id string) crdt.Spec {
+func (c *Client) KnownSpec(id string) appspec.Spec {
 	s, _ := c.specs.Load(id)
-	spec, _ := s.(crdt.Spec)
+	spec, _ := s.(appspec.Spec)
 	return spec
 }
 
 // KnownGrant returns the grant of KnownSpec, or nil.
-func (c *Client) KnownGrant(id string) *crdt.Grant { return c.KnownSpec(id).Grant }
+func (c *Client) KnownGrant(id string) *appspec.Grant { return c.KnownSpec(id).Grant }
 
 // RequireCurrent fails if this machine knows a later grant of an instance than the one in a verified spec. The
 // earlier one may accept what the owner has taken back since.
-func (c *Client) RequireCurrent(s crdt.Spec) error {
+func (c *Client) RequireCurrent(s appspec.Spec) error {
 	if !s.IsConfidential() {
 		return nil
 	}

@@ -9,7 +9,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/protocol/appinfo"
 	"github.com/formthefog/formation/cmd/internal/protocol/text/advice"
 	"github.com/formthefog/formation/cmd/internal/protocol/text/progress"
-	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/store"
 	storerun "github.com/formthefog/formation/store/run"
 )
@@ -21,7 +21,7 @@ import (
 const WhatALockForbids = "no exec, SSH, forwarding, tasks or logs, not even for its owner"
 
 // LearnLock remembers whether a pack of an instance is locked.
-func (c *Client) LearnLock(ctx context.Context, s crdt.Spec, pack string, root *store.Root) {
+func (c *Client) LearnLock(ctx context.Context, s appspec.Spec, pack string, root *store.Root) {
 	_, isTask := appinfo.TaskOf(s.Env, s.Labels)
 	if s.IsConfidential() && root != nil {
 		c.remember(ctx, s.Owner, s.ID, !isTask && c.IsOwn(s.Owner), func(r *grant.Record) { r.LearnLock(pack, IsLocked(root)) })
@@ -29,7 +29,7 @@ func (c *Client) LearnLock(ctx context.Context, s crdt.Spec, pack string, root *
 }
 
 // LearnLocks reads the granted packs of one of the caller's instances that this machine has not shipped.
-func (c *Client) LearnLocks(ctx context.Context, s crdt.Spec) {
+func (c *Client) LearnLocks(ctx context.Context, s appspec.Spec) {
 	if _, isTask := appinfo.TaskOf(s.Env, s.Labels); !s.IsConfidential() || isTask || c.cfg.Store == nil || !c.IsOwn(s.Owner) {
 		return
 	}
@@ -52,7 +52,7 @@ func (c *Client) LearnLocks(ctx context.Context, s crdt.Spec) {
 }
 
 // recordOf returns what this machine knows about a confidential instance, or the zero value.
-func (c *Client) recordOf(s crdt.Spec) grant.Record {
+func (c *Client) recordOf(s appspec.Spec) grant.Record {
 	if !s.IsConfidential() {
 		return grant.Record{}
 	}
@@ -60,7 +60,7 @@ func (c *Client) recordOf(s crdt.Spec) grant.Record {
 	return r
 }
 
-func grantedPacks(s crdt.Spec) []string {
+func grantedPacks(s appspec.Spec) []string {
 	if s.HasFallback() && s.Fallback.Pack != s.Pack {
 		return []string{s.Pack, s.Fallback.Pack}
 	}
@@ -68,7 +68,7 @@ func grantedPacks(s crdt.Spec) []string {
 }
 
 // RunsLocked reports whether all replicas run a locked pack. Without any, the pack of s counts.
-func (c *Client) RunsLocked(s crdt.Spec, replicas []api.Replica) bool {
+func (c *Client) RunsLocked(s appspec.Spec, replicas []api.Replica) bool {
 	running := slices.DeleteFunc(grantedPacks(s), func(pack string) bool {
 		return !slices.ContainsFunc(replicas, func(r api.Replica) bool { return r.Pack == pack && r.Live != "dead" })
 	})
@@ -132,7 +132,7 @@ func NoteLock(ctx context.Context, name string, was, is bool) {
 }
 
 // NoteNewPack is NoteLock for a change that has been signed without a ship.
-func (c *Client) NoteNewPack(ctx context.Context, before crdt.Spec) {
+func (c *Client) NoteNewPack(ctx context.Context, before appspec.Spec) {
 	if after := c.KnownSpec(before.ID); before.IsConfidential() && after.Pack != before.Pack {
 		c.LearnLocks(ctx, after)
 		NoteLock(ctx, after.Name, c.RunsLocked(before, nil), c.RunsLocked(after, nil))

@@ -11,7 +11,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/protocol/appinfo"
 	"github.com/formthefog/formation/cmd/internal/protocol/text/progress"
 	"github.com/formthefog/formation/cmd/internal/protocol/text/usererr"
-	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/stmt"
 )
 
@@ -22,7 +22,7 @@ type query struct {
 }
 
 // check fails unless the signed spec is an answer to q. A mesh address is in no spec.
-func (q query) check(s crdt.Spec) error {
+func (q query) check(s appspec.Spec) error {
 	isCalled := isAddress(q.word) || slices.Contains(NamesOf(s), q.word) || len(q.word) >= minIDPrefix && strings.HasPrefix(s.ID, q.word)
 	if s.ID == q.word || isCalled && (q.owner.IsZero() || q.owner == s.Owner) {
 		return nil
@@ -37,13 +37,13 @@ func isAddress(word string) bool {
 }
 
 // NamesOf returns an instance's name, and then those of the compose services in its VM.
-func NamesOf(s crdt.Spec) []string {
+func NamesOf(s appspec.Spec) []string {
 	return append([]string{s.Name}, appinfo.ListServiceInstances(api.Instance{Name: s.Name, Spec: api.Spec{Env: s.Env}})...)
 }
 
 // checkQuery compares a spec with the query for which a node has last offered its instance. The node may show the
 // spec only later, so each use of a spec checks it.
-func (c *Client) checkQuery(s crdt.Spec) error {
+func (c *Client) checkQuery(s appspec.Spec) error {
 	if q, has := c.queries.Load(s.ID); has {
 		if err := q.(query).check(s); err != nil {
 			return err
@@ -84,7 +84,7 @@ func (c *Client) verifyFound(ctx context.Context, h Ref, i api.Instance) (api.In
 	}
 	if s, has := c.specs.Load(i.ID); !has {
 		c.queries.Store(i.ID, q)
-	} else if err := q.check(s.(crdt.Spec)); err != nil {
+	} else if err := q.check(s.(appspec.Spec)); err != nil {
 		return api.Instance{}, err
 	} else {
 		c.queries.Delete(i.ID)

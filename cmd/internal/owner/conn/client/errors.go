@@ -85,7 +85,7 @@ func Explain(err error) (text string, hints []advice.Text, code int) {
 		return text, hint(UseOwnersKey), api.ExitNotAllowed
 	case errors.Is(err, stmt.ErrAuthority), errors.Is(err, stmt.ErrExpired):
 		return text, nil, api.ExitNotAllowed
-	case errors.Is(err, crdt.ErrInvalid), errors.Is(err, stmt.ErrTooLarge):
+	case errors.Is(err, stmt.ErrInvalid), errors.Is(err, stmt.ErrTooLarge):
 		return text, hint("a name must be a DNS label; variables, labels and SSH keys together must fit into 8 KiB and 64 entries"), api.ExitUsage
 	case errors.Is(err, crdt.ErrQuota):
 		return text, hint("delete instances that you no longer need: {form ls}, {form rm}"), api.ExitUsage

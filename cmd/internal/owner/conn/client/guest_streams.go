@@ -14,6 +14,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/protocol/api"
 	"github.com/formthefog/formation/cmd/internal/protocol/text/usererr"
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/fogvm/guestwire"
 	"github.com/formthefog/formation/fogvm/guestwire/ownerstream"
@@ -94,7 +95,7 @@ func (c *Client) ReplicaLog(ctx context.Context, node stmt.Key, id string, o api
 // ownerStreamTimeout limits the wait for a guest's reply.
 const ownerStreamTimeout = 45 * time.Second
 
-func (c *Client) openOwnerStream(ctx context.Context, node stmt.Key, spec crdt.Spec, r ownerstream.Request) (net.Conn, error) {
+func (c *Client) openOwnerStream(ctx context.Context, node stmt.Key, spec appspec.Spec, r ownerstream.Request) (net.Conn, error) {
 	if spec.Grant == nil {
 		return nil, c.RequireCurrent(spec)
 	}
@@ -137,7 +138,7 @@ func (c *Client) openOwnerStream(ctx context.Context, node stmt.Key, spec crdt.S
 }
 
 // GuestStatus asks a confidential guest for its status, with the texts that its host never gets.
-func (c *Client) GuestStatus(ctx context.Context, spec crdt.Spec, r api.Replica) (status guestwire.Status, err error) {
+func (c *Client) GuestStatus(ctx context.Context, spec appspec.Spec, r api.Replica) (status guestwire.Status, err error) {
 	conn, err := c.openOwnerStream(ctx, r.Node, spec, ownerstream.Request{Slot: r.Slot, Status: true})
 	if err != nil {
 		return status, err

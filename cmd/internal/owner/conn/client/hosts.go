@@ -5,7 +5,7 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 )
 
 // The words of Hosts that are neither a node nor a key.
@@ -30,8 +30,8 @@ func ParseHosts(text string) (h Hosts, err error) {
 	switch {
 	case len(h) > 1 && slices.Contains(h, AnyHost):
 		return nil, fmt.Errorf("%s cannot be combined with other hosts", AnyHost)
-	case len(h) > crdt.MaxHosts:
-		return nil, fmt.Errorf("%d hosts are named, and the limit is %d; vouch for them with form node vouch, and name %s", len(h), crdt.MaxHosts, OwnHosts)
+	case len(h) > appspec.MaxHosts:
+		return nil, fmt.Errorf("%d hosts are named, and the limit is %d; vouch for them with form node vouch, and name %s", len(h), appspec.MaxHosts, OwnHosts)
 	}
 	return h, nil
 }

@@ -10,6 +10,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/protocol/text/advice"
 	"github.com/formthefog/formation/cmd/internal/protocol/text/usererr"
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/internal/lists"
 )
@@ -82,7 +83,7 @@ func (c *Client) ReachAPI(ctx context.Context, key stmt.Key) (*api.Client, error
 // ConfirmGone checks an instance of the caller that the connected node lacks, or shows as ended. It returns nil if the
 // owner has deleted the instance, or if most nodes answer and agree. Doubt has the exit code api.ExitUnreachable.
 // lives tells whether a spec has not ended yet; if it is nil, no spec has.
-func (c *Client) ConfirmGone(ctx context.Context, id string, lives func(crdt.Spec) bool) error {
+func (c *Client) ConfirmGone(ctx context.Context, id string, lives func(appspec.Spec) bool) error {
 	owner, err := c.Owner()
 	if err != nil {
 		return err

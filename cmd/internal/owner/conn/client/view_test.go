@@ -4,7 +4,7 @@ import (
 	"crypto/ed25519"
 	"testing"
 
-	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/authors"
 	"github.com/formthefog/formation/crdt/stmt"
 )
@@ -16,7 +16,7 @@ func TestAVerifiedStatementVouchesForNoOtherBytesOrNetwork(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	_, raws, err := au.Create(crdt.Spec{Name: "web"})
+	_, raws, err := au.Create(appspec.Spec{Name: "web"})
 	if err != nil {
 		t.Fatal(err)
 	}

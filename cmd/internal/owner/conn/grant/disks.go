@@ -1,19 +1,19 @@
 package grant
 
 import (
-	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/fogvm/confidential/custody"
 )
 
-func hasVolumes(s *crdt.Spec) bool { return s.Labels[plan.VolumesLabel] == plan.VolumesKept }
+func hasVolumes(s *appspec.Spec) bool { return s.Labels[plan.VolumesLabel] == plan.VolumesKept }
 
 // hasMarks reports whether the guests of s refuse older disks.
-func hasMarks(s *crdt.Spec) bool { return s.Grant != nil && (hasVolumes(s) || s.HasCopies()) }
+func hasMarks(s *appspec.Spec) bool { return s.Grant != nil && (hasVolumes(s) || s.HasCopies()) }
 
 // AllowOlder lets the next guests of some slots accept older disks, but no empty volumes. It leaves an ordinary
 // spec unchanged.
-func AllowOlder(s *crdt.Spec, slots ...int) {
+func AllowOlder(s *appspec.Spec, slots ...int) {
 	for _, slot := range slots {
 		AllowEmpty(s, slot)
 		RequireData(s, slot)
@@ -21,7 +21,7 @@ func AllowOlder(s *crdt.Spec, slots ...int) {
 }
 
 // RequireData makes the guests of a slot refuse empty volumes, until the owner allows them again.
-func RequireData(s *crdt.Spec, slot int) {
+func RequireData(s *appspec.Spec, slot int) {
 	if s.Grant != nil && hasVolumes(s) {
 		changed := s.Grant.Slot(slot)
 		changed.Filled = true
@@ -31,7 +31,7 @@ func RequireData(s *crdt.Spec, slot int) {
 
 // RequireMarkedData is RequireData for each slot whose volumes have one of the verified marks. Marks from before the
 // owner last allowed another disk do not count.
-func RequireMarkedData(s *crdt.Spec, marks []custody.Mark) (changed bool) {
+func RequireMarkedData(s *appspec.Spec, marks []custody.Mark) (changed bool) {
 	for _, m := range marks {
 		if s.Grant == nil || !hasVolumes(s) || m.Instance != s.ID || m.Disk != string(custody.VolumesDisk) || m.Slot < 0 || m.Slot >= s.Replicas {
 			continue
@@ -45,7 +45,7 @@ func RequireMarkedData(s *crdt.Spec, marks []custody.Mark) (changed bool) {
 }
 
 // AllowEmpty lets the next guests of some slots accept older and empty disks. It leaves an ordinary spec unchanged.
-func AllowEmpty(s *crdt.Spec, slots ...int) {
+func AllowEmpty(s *appspec.Spec, slots ...int) {
 	for _, slot := range slots {
 		if s.Grant != nil {
 			s.Grant = custody.Rewind(s.Grant, slot)
@@ -55,7 +55,7 @@ func AllowEmpty(s *crdt.Spec, slots ...int) {
 
 // Follow completes any change of a spec. A slot that is scaled away may later start anew. So may a root disk that
 // loses its copies: its marks would refuse its successor when the copies return.
-func Follow(before crdt.Spec, s *crdt.Spec) {
+func Follow(before appspec.Spec, s *appspec.Spec) {
 	SetLabels(s)
 	if before.Grant != nil && s.Grant != nil && before.HasCopies() && !s.HasCopies() {
 		for slot := range min(s.Replicas, before.Replicas) {

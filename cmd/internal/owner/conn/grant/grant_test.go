@@ -6,7 +6,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/fogvm/confidential/attest"
 	"github.com/formthefog/formation/fogvm/confidential/attest/hardware"
@@ -41,7 +41,7 @@ func TestBadFlagsAreRefused(t *testing.T) {
 
 func TestFlagsEditACopy(t *testing.T) {
 	var o Options
-	before := &crdt.Grant{Firmware: custody.NewGrant(1, false).Firmware, PlainPeers: []string{"cache", "web"}}
+	before := &appspec.Grant{Firmware: custody.NewGrant(1, false).Firmware, PlainPeers: []string{"cache", "web"}}
 	printed := before.String()
 	for _, err := range []error{o.AddPlainPeer("web-"), o.AddPlainPeer("api"), o.AddChip(strings.Repeat("ab", 64)), o.AddFirmware("Genoa=1.2.3.010")} {
 		if err != nil {
@@ -55,7 +55,7 @@ func TestFlagsEditACopy(t *testing.T) {
 }
 
 func TestSlotsThatAreScaledAwayMayStartAnew(t *testing.T) {
-	before := crdt.Spec{Replicas: 3, Grant: &crdt.Grant{}, Labels: map[string]string{plan.VolumesLabel: plan.VolumesKept}}
+	before := appspec.Spec{Replicas: 3, Grant: &appspec.Grant{}, Labels: map[string]string{plan.VolumesLabel: plan.VolumesKept}}
 	AllowOlder(&before, 0, 1)
 	after := before
 	after.Replicas = 1
@@ -66,13 +66,13 @@ func TestSlotsThatAreScaledAwayMayStartAnew(t *testing.T) {
 }
 
 func TestMarksEndWithTheCopiesButVolumesStayFilled(t *testing.T) {
-	before := crdt.Spec{Replicas: 2, Replicate: crdt.ReplicateSync, Grant: &crdt.Grant{}, Labels: map[string]string{plan.VolumesLabel: plan.VolumesKept}}
+	before := appspec.Spec{Replicas: 2, Replicate: appspec.ReplicateSync, Grant: &appspec.Grant{}, Labels: map[string]string{plan.VolumesLabel: plan.VolumesKept}}
 	RequireData(&before, 0)
 	off := before
-	off.Replicate = crdt.ReplicateOff
+	off.Replicate = appspec.ReplicateOff
 	Follow(before, &off)
 	on := off
-	on.Replicate = crdt.ReplicateSync
+	on.Replicate = appspec.ReplicateSync
 	Follow(off, &on)
 	if got := on.Grant; got.Slot(0).Rewinds != 1 || !got.Slot(0).Filled || got.Slot(1).Rewinds != 1 || got.Slot(1).Filled {
 		t.Errorf("%+v", got.Slots)

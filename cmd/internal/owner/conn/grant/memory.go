@@ -12,7 +12,7 @@ import (
 	"strings"
 	"sync"
 
-	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/internal/whole"
 )
@@ -25,12 +25,12 @@ type Record struct {
 	Names   []string `json:"names"`             // its own first, and then those of the compose services in its VM
 	Project string   `json:"project,omitempty"` // of compose
 	// Epoch is the highest of the spec. Each change of the grant or of the hosts begins a new one.
-	Epoch    uint64      `json:"epoch"`
-	Grant    *crdt.Grant `json:"grant"`
-	Packs    []string    `json:"packs"`              // that it has been granted, latest first
-	Locked   []string    `json:"locked,omitempty"`   // those of Packs that are known to be locked
-	Unlocked []string    `json:"unlocked,omitempty"` // and those that are known not to be
-	Deleted  bool        `json:"deleted,omitempty"`
+	Epoch    uint64         `json:"epoch"`
+	Grant    *appspec.Grant `json:"grant"`
+	Packs    []string       `json:"packs"`              // that it has been granted, latest first
+	Locked   []string       `json:"locked,omitempty"`   // those of Packs that are known to be locked
+	Unlocked []string       `json:"unlocked,omitempty"` // and those that are known not to be
+	Deleted  bool           `json:"deleted,omitempty"`
 
 	// These are of the latest spec, which has this Generation.
 	Generation uint64     `json:"generation"`
@@ -49,7 +49,7 @@ func (r Record) IsCalled(word string) bool {
 const maxPacks = 256
 
 // Learn adds a verified spec, unless r knows a later one.
-func (r *Record) Learn(s crdt.Spec, network stmt.NetworkID, names []string) {
+func (r *Record) Learn(s appspec.Spec, network stmt.NetworkID, names []string) {
 	if s.Epoch < r.Epoch || r.Deleted {
 		return
 	}
@@ -92,7 +92,7 @@ func (m *Memory) File(owner stmt.Key, id string) string {
 
 // Get returns the record of an instance. Its ID is "" if there is none.
 func (m *Memory) Get(owner stmt.Key, id string) (Record, error) {
-	if _, err := crdt.ParseDocID(id); err != nil {
+	if _, err := appspec.ParseDocID(id); err != nil {
 		return Record{}, nil
 	}
 	m.mu.Lock()

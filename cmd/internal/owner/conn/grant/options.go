@@ -14,7 +14,7 @@ import (
 	"strconv"
 	"strings"
 
-	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/fogvm/confidential/attest"
@@ -25,7 +25,7 @@ import (
 // Options change the conditions of a grant. The zero value changes nothing.
 type Options struct {
 	Simulated  *bool
-	firmware   map[string]*crdt.FirmwareLevels // nil refuses the family
+	firmware   map[string]*appspec.FirmwareLevels // nil refuses the family
 	chips      []edit
 	plainPeers []edit
 }
@@ -59,9 +59,9 @@ func (o *Options) AddFirmware(text string) error {
 	if at < 0 {
 		return fmt.Errorf("the family %.80q is not one of %s", name, strings.Join(families, ", "))
 	}
-	var levels *crdt.FirmwareLevels
+	var levels *appspec.FirmwareLevels
 	if isSet {
-		levels = &crdt.FirmwareLevels{}
+		levels = &appspec.FirmwareLevels{}
 		for n, to := range []*uint8{&levels.Boot, &levels.TEE, &levels.SNP, &levels.Microcode} {
 			digits, base := parts[n], 10
 			if rest, isHex := strings.CutPrefix(digits, "0x"); isHex {
@@ -75,7 +75,7 @@ func (o *Options) AddFirmware(text string) error {
 		}
 	}
 	if o.firmware == nil {
-		o.firmware = map[string]*crdt.FirmwareLevels{}
+		o.firmware = map[string]*appspec.FirmwareLevels{}
 	}
 	o.firmware[families[at]] = levels
 	return nil
@@ -122,7 +122,7 @@ func applyEdits(list []string, edits []edit) []string {
 }
 
 // Apply returns a changed copy of g.
-func (o Options) Apply(g *crdt.Grant) (*crdt.Grant, error) {
+func (o Options) Apply(g *appspec.Grant) (*appspec.Grant, error) {
 	next := *g
 	if o.Simulated != nil {
 		next.Simulated = *o.Simulated
@@ -130,7 +130,7 @@ func (o Options) Apply(g *crdt.Grant) (*crdt.Grant, error) {
 	if next.Simulated != g.Simulated && !g.Key.IsZero() { // the instance exists
 		return nil, errors.New("--allow-simulated cannot change, because a host that has once got the key keeps it; ship a new instance with another --name, and copy the files with form cp")
 	}
-	next.Firmware = map[string]crdt.FirmwareLevels{}
+	next.Firmware = map[string]appspec.FirmwareLevels{}
 	maps.Copy(next.Firmware, g.Firmware)
 	for family, levels := range o.firmware {
 		delete(next.Firmware, family)
@@ -153,7 +153,7 @@ func (o Options) Apply(g *crdt.Grant) (*crdt.Grant, error) {
 }
 
 // Conditions returns what another instance takes over from g: all but its key and its slots.
-func Conditions(g *crdt.Grant) *crdt.Grant {
+func Conditions(g *appspec.Grant) *appspec.Grant {
 	if g == nil {
 		return nil
 	}
@@ -163,7 +163,7 @@ func Conditions(g *crdt.Grant) *crdt.Grant {
 }
 
 // Describe returns the conditions of g as pairs of a title and a text, with values as the flags take them.
-func Describe(g *crdt.Grant) [][2]string {
+func Describe(g *appspec.Grant) [][2]string {
 	var firmware []string
 	for _, family := range slices.Sorted(maps.Keys(g.Firmware)) {
 		l := g.Firmware[family]
@@ -174,7 +174,7 @@ func Describe(g *crdt.Grant) [][2]string {
 }
 
 // SetLabels gives a spec the labels that its grant needs. It leaves an ordinary spec unchanged.
-func SetLabels(s *crdt.Spec) {
+func SetLabels(s *appspec.Spec) {
 	if s.Grant == nil {
 		return
 	}
@@ -195,13 +195,13 @@ func Fits(instance, node map[string]string) bool {
 }
 
 // AcceptSameProcessors reports whether two grants name the same chips and firmware levels.
-func AcceptSameProcessors(a, b *crdt.Grant) bool {
+func AcceptSameProcessors(a, b *appspec.Grant) bool {
 	return maps.Equal(a.Firmware, b.Firmware) && slices.EqualFunc(a.Chips, b.Chips, bytes.Equal)
 }
 
 // JudgeProcessor returns why g refuses the processor that has signed the report in e, or nil. isKnown is false if e
 // has no genuine report. The report may be any guest's, so the verdict must never release a key.
-func JudgeProcessor(g *crdt.Grant, e custody.Endorsement) (isKnown bool, refusal error) {
+func JudgeProcessor(g *appspec.Grant, e custody.Endorsement) (isKnown bool, refusal error) {
 	policy := custody.PolicyOf(g)
 	recorded, err := attest.InspectSNP(e.Hardware(), policy)
 	if err != nil {

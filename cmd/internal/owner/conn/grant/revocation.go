@@ -5,7 +5,7 @@ import (
 	"slices"
 	"time"
 
-	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/fogvm/confidential/attest/hardware"
 	"github.com/formthefog/formation/internal/lists"
 )
@@ -18,7 +18,7 @@ const maxOffered = 256
 //
 // Guests judge the lists at the grant's time, and refuse all evidence if a list is out of date. So the time
 // stops at the end of such a list, and isCurrent is false. It is also false without a list.
-func Refresh(g *crdt.Grant, now time.Time, offered [][]byte, vendor hardware.Cache) (_ *crdt.Grant, isCurrent bool, err error) {
+func Refresh(g *appspec.Grant, now time.Time, offered [][]byte, vendor hardware.Cache) (_ *appspec.Grant, isCurrent bool, err error) {
 	for _, der := range slices.Concat(g.RevocationLists, offered[:min(len(offered), maxOffered)]) {
 		_ = vendor.Import(der) // the cache has no use for a forged list
 	}

@@ -8,13 +8,14 @@ import (
 	"github.com/formthefog/formation/cmd/internal/protocol/api"
 	"github.com/formthefog/formation/cmd/internal/protocol/text/usererr"
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/stmt"
 )
 
 // Each host of a confidential instance gets its key. So a node becomes one only by the owner's word, never by its own.
 
 // IsProtected reports whether a grant hides an instance from its hosts.
-func IsProtected(g *crdt.Grant) bool { return g != nil && !g.Simulated }
+func IsProtected(g *appspec.Grant) bool { return g != nil && !g.Simulated }
 
 // requireUnforgeable fails unless a word for a host can mean only n. Any node can take or report any name, and can
 // find a key whose peer ID has a certain end.
@@ -28,7 +29,7 @@ func requireUnforgeable(c *client.Client, word string, n api.Node) error {
 }
 
 // Verify returns a test for whether signed statements let a node run s.
-func Verify(ctx context.Context, c *client.Client, s crdt.Spec) (func(stmt.Key) bool, error) {
+func Verify(ctx context.Context, c *client.Client, s appspec.Spec) (func(stmt.Key) bool, error) {
 	l, err := Load(ctx, c, s)
 	if err != nil {
 		return nil, err
@@ -68,7 +69,7 @@ func LoadMembers(ctx context.Context, c *client.Client, owner stmt.Key, further 
 
 // FindLeftSlots returns the slots whose data --leave-now gives up: their nodes were hosts of before, and are none of
 // after. It returns none for an ordinary instance.
-func FindLeftSlots(ctx context.Context, c *client.Client, before, after crdt.Spec, now api.Instance) (slots []int, err error) {
+func FindLeftSlots(ctx context.Context, c *client.Client, before, after appspec.Spec, now api.Instance) (slots []int, err error) {
 	if before.Grant == nil {
 		return nil, nil
 	}

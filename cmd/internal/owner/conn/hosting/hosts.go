@@ -16,7 +16,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/protocol/text/advice"
 	"github.com/formthefog/formation/cmd/internal/protocol/text/progress"
 	"github.com/formthefog/formation/cmd/internal/protocol/text/usererr"
-	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/place"
 	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/crdt/stmt"
@@ -33,7 +33,7 @@ type Choice struct {
 func (h Choice) IsMade() bool { return h.IsAny || len(h.Keys) > 0 }
 
 // Apply writes the choice into a spec, with the label that keeps the instance off older nodes.
-func (h Choice) Apply(s *crdt.Spec) {
+func (h Choice) Apply(s *appspec.Spec) {
 	if !h.IsMade() {
 		return
 	}
@@ -46,12 +46,12 @@ func (h Choice) Apply(s *crdt.Spec) {
 
 // List is the nodes of the swarm, with the vouches that count for one spec.
 type List struct {
-	Spec  crdt.Spec // with verified Vouches
+	Spec  appspec.Spec // with verified Vouches
 	Nodes []api.Node
 }
 
 // Load trusts the connected node about which nodes exist, but not about who has vouched for them.
-func Load(ctx context.Context, c *client.Client, s crdt.Spec) (l List, err error) {
+func Load(ctx context.Context, c *client.Client, s appspec.Spec) (l List, err error) {
 	if l.Nodes, err = c.API().Nodes(ctx); err != nil {
 		return l, err
 	}
@@ -112,7 +112,7 @@ func Pin(ctx context.Context, c *client.Client, h client.Hosts) (client.Hosts, e
 
 // Resolve looks names up, first among the keys in has: a stranger's node may have the name of a
 // present host. g is the instance's grant, or nil.
-func Resolve(ctx context.Context, c *client.Client, h client.Hosts, has []stmt.Key, g *crdt.Grant) (out Choice, err error) {
+func Resolve(ctx context.Context, c *client.Client, h client.Hosts, has []stmt.Key, g *appspec.Grant) (out Choice, err error) {
 	if len(h) == 0 || h[0] == client.AnyHost {
 		return Choice{IsAny: len(h) > 0}, nil
 	}
@@ -157,7 +157,7 @@ func Check(ctx context.Context, c *client.Client, l List) error {
 	var able, problems []string
 	e := usererr.Errorf(api.ExitFailed, "none of the hosts of %s can run it; nothing was changed", s.Name)
 	for _, vouches := range s.Vouches {
-		if slices.ContainsFunc(vouches.List, func(v crdt.Vouch) bool { _, exists := l.Find(v.Node); return exists && !v.Withdrawn }) {
+		if slices.ContainsFunc(vouches.List, func(v appspec.Vouch) bool { _, exists := l.Find(v.Node); return exists && !v.Withdrawn }) {
 			continue
 		}
 		if vouches.By == s.Owner {
@@ -195,7 +195,7 @@ func Check(ctx context.Context, c *client.Client, l List) error {
 
 // CheckExposure deals with an instance that has secrets or volumes, and whose owner has not chosen hosts.
 // It warns if other operators have nodes. In a public network it refuses a change that adds such data.
-func CheckExposure(ctx context.Context, c *client.Client, s crdt.Spec, what string, adds bool, flagOf advice.Text) error {
+func CheckExposure(ctx context.Context, c *client.Client, s appspec.Spec, what string, adds bool, flagOf advice.Text) error {
 	if what == "" || len(s.Operators) > 0 || s.AnyHost {
 		return nil
 	}
@@ -230,7 +230,7 @@ const MaxShownNodes = 5
 
 // foreignNodes returns the nodes that would run s, and that its owner does not operate. A node that
 // names no operator counts as the owner's if the owner operates another node of a private network.
-func foreignNodes(c *client.Client, nodes []api.Node, s crdt.Spec, amongStrangers bool) []api.Node {
+func foreignNodes(c *client.Client, nodes []api.Node, s appspec.Spec, amongStrangers bool) []api.Node {
 	isOwn := func(n api.Node) bool { return isOwnNode(c, n, s.Owner) }
 	ownsUnnamed := !amongStrangers && slices.ContainsFunc(nodes, isOwn)
 	return slices.DeleteFunc(slices.Clone(nodes), func(n api.Node) bool {
@@ -270,7 +270,7 @@ func ForCaller(c *client.Client, n api.Node) api.Node {
 }
 
 // WhyIneligible needs the Vouches of s; see Load.
-func WhyIneligible(s crdt.Spec, n api.Node) string {
+func WhyIneligible(s appspec.Spec, n api.Node) string {
 	if reason, refused := plan.RefusalIn(n.Labels, &s); refused {
 		return "its operator refuses it: " + cmp.Or(reason, "no reason was given")
 	}
@@ -284,14 +284,14 @@ func WhyIneligible(s crdt.Spec, n api.Node) string {
 }
 
 // VouchesBy returns the vouches of a key whose signatures are valid.
-func VouchesBy(ctx context.Context, c *client.Client, key stmt.Key) (crdt.Vouches, error) {
+func VouchesBy(ctx context.Context, c *client.Client, key stmt.Key) (appspec.Vouches, error) {
 	network, err := c.Network(ctx)
 	if err != nil {
-		return crdt.Vouches{}, err
+		return appspec.Vouches{}, err
 	}
 	raws, err := c.API().VouchStatements(ctx, key)
 	if err != nil {
-		return crdt.Vouches{}, err
+		return appspec.Vouches{}, err
 	}
 	vouches := client.ViewOf(network, stmt.Key{}, raws).VouchesBy(key)
 	vouches.By = key
@@ -305,7 +305,7 @@ func ForOtherOwner(ctx context.Context, c *client.Client, other stmt.Key) (clien
 	if err != nil {
 		return nil, err
 	}
-	list, err := Load(ctx, c, crdt.Spec{Owner: other, Operators: choice.Keys})
+	list, err := Load(ctx, c, appspec.Spec{Owner: other, Operators: choice.Keys})
 	if err != nil {
 		return nil, err
 	}

@@ -12,6 +12,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/protocol/text/progress"
 	"github.com/formthefog/formation/cmd/internal/protocol/text/usererr"
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/place"
 	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/crdt/stmt"
@@ -32,7 +33,7 @@ type Keeper struct {
 
 // ListKeepers returns the nodes that may be given the pack and the variables of s, best first: those that have the pack,
 // the instance's present hosts, and then the nodes in the order in which they would claim it. The list is not empty.
-func ListKeepers(ctx context.Context, c *client.Client, s crdt.Spec) ([]Keeper, error) {
+func ListKeepers(ctx context.Context, c *client.Client, s appspec.Spec) ([]Keeper, error) {
 	hosts, err := Load(ctx, c, s)
 	if err != nil {
 		return nil, err
@@ -81,7 +82,7 @@ func listHolders(c *client.Client, nodes []api.Node, pack string, present []stmt
 }
 
 // rankNodes returns the nodes that could run s, best first. Those without room for it come last.
-func rankNodes(s crdt.Spec, nodes []api.Node) []stmt.Key {
+func rankNodes(s appspec.Spec, nodes []api.Node) []stmt.Key {
 	s.GPU = "" // the API does not tell a node's
 	ranked := place.Order(s, lists.Map(nodes, candidateOf))
 	need, isFull := place.Need(s), map[stmt.Key]bool{}
@@ -146,7 +147,7 @@ func TryKeepers(ctx context.Context, c *client.Client, keepers []Keeper, give fu
 
 // AcceptingNodes lists the nodes that accept an instance, except without. Live nodes that are not
 // draining come first.
-func AcceptingNodes(nodes []api.Node, s crdt.Spec, without stmt.Key) []stmt.Key {
+func AcceptingNodes(nodes []api.Node, s appspec.Spec, without stmt.Key) []stmt.Key {
 	likely := func(n api.Node) int {
 		switch {
 		case n.Live == "dead":

@@ -8,7 +8,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/owner/conn/client"
 	"github.com/formthefog/formation/cmd/internal/protocol/api"
 	"github.com/formthefog/formation/cmd/internal/protocol/appinfo"
-	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/place"
 	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/crdt/stmt"
@@ -55,7 +55,7 @@ func dropStrangers(ctx context.Context, c *client.Client, owner stmt.Key, nodes 
 //   - live ones that could run it or keep its disks, except those of strangers;
 //   - those of strangers too, if no newer node could run it;
 //   - a node that has a replica's only data, even a dead one. It runs any release with that data, whatever its labels.
-func ListNodesToUpgrade(ctx context.Context, c *client.Client, i api.Instance, next crdt.Spec) ([]api.Node, error) {
+func ListNodesToUpgrade(ctx context.Context, c *client.Client, i api.Instance, next appspec.Spec) ([]api.Node, error) {
 	nodes, err := c.API().Nodes(ctx)
 	if err != nil || !slices.ContainsFunc(nodes, lacksProtocol) {
 		return nil, err
@@ -78,7 +78,7 @@ func ListNodesToUpgrade(ctx context.Context, c *client.Client, i api.Instance, n
 
 // couldHost reports whether a node could run s or keep its disks, apart from its protocol number. A node that is too
 // small or has another processor can still be a standby, and a drain may end.
-func couldHost(s crdt.Spec, n api.Node) bool {
+func couldHost(s appspec.Spec, n api.Node) bool {
 	if n.Memory == 0 || plan.IsWitness(n.Labels) {
 		return false
 	}
@@ -87,7 +87,7 @@ func couldHost(s crdt.Spec, n api.Node) bool {
 		ignored.Drop = append(ignored.Drop, place.ArchLabel)
 	}
 	s.Labels, n.Labels = ignored.ApplyTo(s.Labels), ignored.ApplyTo(n.Labels)
-	n.CPUs, n.Memory, n.Disk, n.Draining = crdt.MaxVCPU, crdt.MaxMemory, crdt.MaxDisk, false
+	n.CPUs, n.Memory, n.Disk, n.Draining = appspec.MaxVCPU, appspec.MaxMemory, appspec.MaxDisk, false
 	return WhyIneligible(s, n) == ""
 }
 

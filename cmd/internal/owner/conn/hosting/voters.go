@@ -14,6 +14,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/protocol/text/progress"
 	"github.com/formthefog/formation/cmd/internal/protocol/text/usererr"
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/place"
 	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/crdt/stmt"
@@ -39,8 +40,8 @@ func ParseVoters(text string) (Voters, error) {
 		return w, nil
 	}
 	if n, err := strconv.Atoi(text); err == nil {
-		if n < 1 || n > crdt.MaxVoters || n%2 == 0 {
-			return w, usererr.Errorf(api.ExitUsage, "--voters: %d is not an odd number between 1 and %d", n, crdt.MaxVoters)
+		if n < 1 || n > appspec.MaxVoters || n%2 == 0 {
+			return w, usererr.Errorf(api.ExitUsage, "--voters: %d is not an odd number between 1 and %d", n, appspec.MaxVoters)
 		}
 		w.Count = n
 		return w, nil
@@ -54,23 +55,23 @@ func ParseVoters(text string) (Voters, error) {
 		}
 		w.Nodes = append(w.Nodes, word)
 	}
-	if len(w.Nodes)%2 == 0 || len(w.Nodes) > crdt.MaxVoters {
-		return w, usererr.Errorf(api.ExitUsage, "--voters: %d nodes were named; a majority needs an odd number, and at most %d", len(w.Nodes), crdt.MaxVoters)
+	if len(w.Nodes)%2 == 0 || len(w.Nodes) > appspec.MaxVoters {
+		return w, usererr.Errorf(api.ExitUsage, "--voters: %d nodes were named; a majority needs an odd number, and at most %d", len(w.Nodes), appspec.MaxVoters)
 	}
 	return w, nil
 }
 
 // PlacementOf returns the part of an instance's spec that decides which nodes may host it, and vote for it.
-func PlacementOf(i api.Instance) crdt.Spec {
-	return crdt.Spec{ID: i.ID, Name: i.Name, Owner: i.Owner, Voters: i.Spec.Voters, Operators: i.Spec.Operators, Labels: i.Spec.Labels}
+func PlacementOf(i api.Instance) appspec.Spec {
+	return appspec.Spec{ID: i.ID, Name: i.Name, Owner: i.Owner, Voters: i.Spec.Voters, Operators: i.Spec.Operators, Labels: i.Spec.Labels}
 }
 
 // ChooseVoters returns an instance's voters under a partition contract. s has its name, its hosts and its
 // current voters. The contract keep has no voters, unless the instance is confidential: a guest with copies then
 // needs the answers of most of their key keepers.
-func ChooseVoters(ctx context.Context, c *client.Client, w Voters, contract string, s crdt.Spec) ([]stmt.Key, error) {
+func ChooseVoters(ctx context.Context, c *client.Client, w Voters, contract string, s appspec.Spec) ([]stmt.Key, error) {
 	name, old := s.Name, s.Voters
-	onlyForKeys := contract != crdt.PartitionStopMinority && contract != crdt.PartitionFence
+	onlyForKeys := contract != appspec.PartitionStopMinority && contract != appspec.PartitionFence
 	if onlyForKeys && s.Labels[plan.ConfidentialLabel] == "" {
 		if w.IsGiven() {
 			return nil, usererr.Errorf(api.ExitUsage, "--voters: %s has the partition contract keep, which has no voters", name).
@@ -140,7 +141,7 @@ func pickVoters(nodes []api.Node, w Voters, name string) ([]stmt.Key, error) {
 			})
 		}
 	}
-	order := place.Order(crdt.Spec{ID: name, VCPU: 1, MemoryBytes: 1, DiskBytes: 1}, live)
+	order := place.Order(appspec.Spec{ID: name, VCPU: 1, MemoryBytes: 1, DiskBytes: 1}, live)
 	if len(order) == 0 {
 		return nil, usererr.Errorf(api.ExitFailed, "no node can vote on %s: all are down, draining, or unable to write to their disks", name).Hint("to list the nodes: {form node ls}").Hint("or name the voters with --voters")
 	}
@@ -169,7 +170,7 @@ func warnVoters(ctx context.Context, c *client.Client, hosts List, picked []stmt
 			alive++
 		}
 	}
-	if contract == crdt.PartitionFence && len(old) > 0 && 2*alive <= len(old) {
+	if contract == appspec.PartitionFence && len(old) > 0 && 2*alive <= len(old) {
 		progress.Warn(ctx, client.KindVoters, "most of the previous voters are unreachable; if they are still alive and miss this change, they may let a second replica run")
 	}
 }

@@ -18,6 +18,7 @@ import (
 	"golang.zx2c4.com/wireguard/wgctrl/wgtypes"
 
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/authors"
 	"github.com/formthefog/formation/crdt/statesync"
 	"github.com/formthefog/formation/crdt/stmt"
@@ -65,7 +66,7 @@ func newWorld(t *testing.T) *world {
 	w.admit("two", stmt.RoleNode)
 	w.admit("olga", stmt.RoleOwner)
 	olga := w.author()
-	id, raws, err := olga.Create(crdt.Spec{Name: "app", Replicas: 2, Pack: "bafyreigdyrzt5sfp7udm7hu76uh7y26nf3efuylqabf3oclgtqy55fbzdi"})
+	id, raws, err := olga.Create(appspec.Spec{Name: "app", Replicas: 2, Pack: "bafyreigdyrzt5sfp7udm7hu76uh7y26nf3efuylqabf3oclgtqy55fbzdi"})
 	w.submit(raws, err)
 	w.id = id
 	w.submit(olga.SetDevice(crdt.Device{Key: pub("laptop"), Name: "laptop", MeshKey: stmt.Key(w.laptop.PublicKey())}))

@@ -24,6 +24,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/protocol/text/progress"
 	"github.com/formthefog/formation/cmd/internal/protocol/text/usererr"
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/store"
 	storerun "github.com/formthefog/formation/store/run"
@@ -258,7 +259,7 @@ func DropSnapshots(ctx context.Context, c *client.Client, i api.Instance, r api.
 }
 
 // addStatements adds the owner's statements about a confidential instance to its backup.
-func addStatements(ctx context.Context, c *client.Client, m *backup.Manifest, spec crdt.Spec, withSecrets bool) error {
+func addStatements(ctx context.Context, c *client.Client, m *backup.Manifest, spec appspec.Spec, withSecrets bool) error {
 	if !spec.IsConfidential() {
 		return nil
 	}
@@ -277,7 +278,7 @@ func addStatements(ctx context.Context, c *client.Client, m *backup.Manifest, sp
 	for _, raw := range raws {
 		_, _ = state.Apply(raw, time.Time{}) // a peer may send stale statements
 	}
-	doc, err := crdt.ParseDocID(spec.ID)
+	doc, err := appspec.ParseDocID(spec.ID)
 	if err != nil {
 		return err
 	}

@@ -12,7 +12,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/protocol/api"
 	"github.com/formthefog/formation/cmd/internal/protocol/text/progress"
 	"github.com/formthefog/formation/cmd/internal/protocol/text/usererr"
-	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/crdt/stmt"
 )
@@ -94,7 +94,7 @@ func addFormerNodes(ctx context.Context, c *client.Client, l *List, i api.Instan
 			// Any node can make up an index that nobody can read, and it would count as the newest backup.
 			lists[at].Backups = slices.DeleteFunc(lists[at].Backups, func(b Listed) bool { return b.Node.IsZero() })
 			l.merge(lists[at], name)
-		case client.ExitCode(err) != api.ExitNotAllowed && (countCopiesOn(i, n.Key) > 0 || len(nodes) <= crdt.MaxCopies):
+		case client.ExitCode(err) != api.ExitNotAllowed && (countCopiesOn(i, n.Key) > 0 || len(nodes) <= appspec.MaxCopies):
 			progress.Warn(ctx, client.KindSilent, "node %s may have more backups, and newer ones: %v", name, err)
 			if countCopiesOn(i, n.Key) > 0 {
 				l.silent = append(l.silent, name)

@@ -22,6 +22,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/protocol/text/progress"
 	"github.com/formthefog/formation/cmd/internal/protocol/text/usererr"
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/internal/lists"
@@ -277,17 +278,17 @@ func SignSchedule(ctx context.Context, c *client.Client, i api.Instance, s backu
 	}
 	return fmt.Sprintf("%x", sha256.Sum256(value)), edit.SignNext(ctx, c, i, edit.Edit{
 		Check: func(st *edit.State) error {
-			if st.Author.HasRoomForSecrets(i.ID, []crdt.Secret{{Name: crdt.BackupsSecret}}) {
+			if st.Author.HasRoomForSecrets(i.ID, []crdt.Secret{{Name: appspec.BackupsSecret}}) {
 				return nil
 			}
 			return usererr.Errorf(api.ExitFailed, "your instances have too many secrets to add the one for the backups of %s", i.Name).
 				Hint("delete instances that you do not need, and run the command again")
 		},
-		Change: func(spec *crdt.Spec) { // its label keeps the secret away from older nodes
-			spec.Backups = crdt.Backups{Seconds: s.Seconds, Keep: s.Keep.String()}
+		Change: func(spec *appspec.Spec) { // its label keeps the secret away from older nodes
+			spec.Backups = appspec.Backups{Seconds: s.Seconds, Keep: s.Keep.String()}
 			spec.Labels = client.Edits{Set: map[string]string{plan.BackupsLabel: plan.BackupsMade}}.ApplyTo(spec.Labels)
 		},
-		Secrets: []edit.Secret{{Name: crdt.BackupsSecret, Value: value}},
+		Secrets: []edit.Secret{{Name: appspec.BackupsSecret, Value: value}},
 	})
 }
 
@@ -337,15 +338,15 @@ func EndSchedule(ctx context.Context, c *client.Client, i api.Instance) (to stri
 	}
 	return s.Place.To, edit.SignNext(ctx, c, i, edit.Edit{
 		Check: func(st *edit.State) error {
-			if st.Spec.Backups == (crdt.Backups{}) && !slices.ContainsFunc(st.Secrets, func(s crdt.Secret) bool { return s.Name == crdt.BackupsSecret }) {
+			if st.Spec.Backups == (appspec.Backups{}) && !slices.ContainsFunc(st.Secrets, func(s crdt.Secret) bool { return s.Name == appspec.BackupsSecret }) {
 				return noScheduleError(i)
 			}
 			return nil
 		},
-		Change: func(spec *crdt.Spec) {
-			spec.Backups, spec.Labels = crdt.Backups{}, client.Edits{Drop: []string{plan.BackupsLabel}}.ApplyTo(spec.Labels)
+		Change: func(spec *appspec.Spec) {
+			spec.Backups, spec.Labels = appspec.Backups{}, client.Edits{Drop: []string{plan.BackupsLabel}}.ApplyTo(spec.Labels)
 		},
-		Secrets: []edit.Secret{{Name: crdt.BackupsSecret, Remove: true}},
+		Secrets: []edit.Secret{{Name: appspec.BackupsSecret, Remove: true}},
 	})
 }
 

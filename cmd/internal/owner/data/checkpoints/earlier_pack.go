@@ -13,20 +13,20 @@ import (
 	"github.com/formthefog/formation/cmd/internal/protocol/api"
 	"github.com/formthefog/formation/cmd/internal/protocol/appinfo"
 	"github.com/formthefog/formation/cmd/internal/protocol/text/usererr"
-	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/reach"
 	"github.com/formthefog/formation/store"
 )
 
 // EarlierPackChange returns the change to a spec that restores an earlier pack with its settings.
 // Settings that the owner made outside the pack stay.
-func EarlierPackChange(ctx context.Context, c *client.Client, s *store.Store, i api.Instance, pack string, root *store.Root) (func(*crdt.Spec), error) {
+func EarlierPackChange(ctx context.Context, c *client.Client, s *store.Store, i api.Instance, pack string, root *store.Root) (func(*appspec.Spec), error) {
 	voters, err := hosting.ChooseVoters(ctx, c, hosting.Voters{}, root.Run.Partition, hosting.PlacementOf(i))
 	if err = cmp.Or(err, RefuseOpenedPort(ctx, c, i, pack)); err != nil {
 		return nil, err
 	}
 	replicas := ReplicasWithEarlierPack(ctx, c, s, i, root)
-	return func(s *crdt.Spec) {
+	return func(s *appspec.Spec) {
 		edit.SetSpecPack(s, cid.MustParse(pack), root)
 		s.Replicas, s.Voters = replicas, voters
 	}, ctx.Err()
@@ -43,7 +43,7 @@ func ReplicasWithEarlierPack(ctx context.Context, c *client.Client, s *store.Sto
 }
 
 // OpensPort reports whether next makes a port public that present has, but keeps private.
-func OpensPort(present, next crdt.Spec) bool {
+func OpensPort(present, next appspec.Spec) bool {
 	return slices.ContainsFunc(reach.PublicPorts(&next), func(p reach.Port) bool {
 		p.Public = false
 		return slices.Contains(present.Expose, p.String()) && !reach.IsPublic(&present, p.Proto, p.Number)
@@ -53,8 +53,8 @@ func OpensPort(present, next crdt.Spec) bool {
 // RefuseOpenedPort fails if an earlier pack would publish a port that the release that serves keeps private.
 func RefuseOpenedPort(ctx context.Context, c *client.Client, i api.Instance, pack string) error {
 	return c.WithStore(ctx, func(s *store.Store) error {
-		readPorts := func(pack string) crdt.Spec {
-			spec := crdt.Spec{Expose: i.Spec.Expose}
+		readPorts := func(pack string) appspec.Spec {
+			spec := appspec.Spec{Expose: i.Spec.Expose}
 			if root := c.FindRoot(ctx, s, pack); root != nil {
 				edit.SetSpecPack(&spec, cid.Undef, root)
 			}

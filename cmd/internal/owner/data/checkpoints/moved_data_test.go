@@ -10,7 +10,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/owner/data/checkpoints"
 	"github.com/formthefog/formation/cmd/internal/owner/data/rollback"
 	"github.com/formthefog/formation/cmd/internal/protocol/api"
-	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/internal/codes"
@@ -67,12 +67,12 @@ func TestReturnToACheckpointSucceedsOnlyIfTheNodeHasRestoredIt(t *testing.T) {
 
 func TestTheRollbackOfStoppedVolumesWaitsInTheSpec(t *testing.T) {
 	h := shiptest.NewHolder(t)
-	must(t, edit.Spec(h.Ctx, h.Client, h.Now(), func(s *crdt.Spec) {
-		s.Replicate, s.Phase = crdt.ReplicateOff, crdt.PhaseStopped
+	must(t, edit.Spec(h.Ctx, h.Client, h.Now(), func(s *appspec.Spec) {
+		s.Replicate, s.Phase = appspec.ReplicateOff, appspec.PhaseStopped
 		delete(s.Labels, plan.CopiesLabel)
 	}))
 	h.WantError(returnVerbs["rollback --volumes"](h, h.Now()), "")
-	if s := h.Spec(); s.Pack != h.FirstPack || s.Phase != crdt.PhaseStopped || !s.Restores[0].Required || h.CheckpointRequests.Load() != 1 {
+	if s := h.Spec(); s.Pack != h.FirstPack || s.Phase != appspec.PhaseStopped || !s.Restores[0].Required || h.CheckpointRequests.Load() != 1 {
 		t.Errorf("after %d requests, the spec is %+v", h.CheckpointRequests.Load(), s)
 	}
 }

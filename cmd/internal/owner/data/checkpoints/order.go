@@ -19,6 +19,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/protocol/text/progress"
 	"github.com/formthefog/formation/cmd/internal/protocol/text/usererr"
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/internal/codes"
 	"github.com/formthefog/formation/internal/lists"
@@ -31,7 +32,7 @@ import (
 //  3. The nodes confirm the ID, and the client takes it out of the spec.
 
 // signOrder signs one change that calls order and restarts the replicas.
-type signOrder = func(order func(*crdt.Spec)) error
+type signOrder = func(order func(*appspec.Spec)) error
 
 // dataOrder is one run of those steps.
 type dataOrder struct {
@@ -75,7 +76,7 @@ func ReturnWithData(ctx context.Context, c *client.Client, i api.Instance, check
 	if err := o.bindAndSign(ctx, sign); err != nil {
 		return err
 	}
-	if i.Desired.Phase != string(crdt.PhaseStopped) {
+	if i.Desired.Phase != string(appspec.PhaseStopped) {
 		return o.confirm(ctx)
 	}
 	progress.Note(ctx, client.KindDisk, "%s is stopped, so its data goes back when it starts: {form start %[1]s}", i.Name)
@@ -97,10 +98,10 @@ func (o *dataOrder) bindAndSign(ctx context.Context, sign signOrder) error {
 	if err := CheckStaying(ctx, o.c, o.inst.ID, replicas...); err != nil {
 		return err
 	}
-	return sign(func(s *crdt.Spec) {
+	return sign(func(s *appspec.Spec) {
 		s.Restores = maps.Clone(s.Restores) // a plan's spec shares the map with its predecessor
 		for _, r := range replicas {
-			edit.SetOrder(&s.Restores, r.Slot, crdt.Restore{ID: o.id, Required: true})
+			edit.SetOrder(&s.Restores, r.Slot, appspec.Restore{ID: o.id, Required: true})
 			grant.AllowOlder(s, r.Slot)
 		}
 	})
@@ -156,7 +157,7 @@ func (o *dataOrder) confirm(ctx context.Context) error {
 	})
 	report.Done()
 	if err == nil {
-		err = edit.Spec(ctx, o.c, i, func(s *crdt.Spec) {
+		err = edit.Spec(ctx, o.c, i, func(s *appspec.Spec) {
 			for _, q := range o.returns {
 				if slot := q.replica.Slot; s.Restores[slot].ID == o.id && (q.isDone || q.isMissed) {
 					delete(s.Restores, slot)
@@ -209,7 +210,7 @@ func (o *dataOrder) checkReturn(ctx context.Context, w *client.Waiting, i api.In
 		q.isMissed = true
 		e = usererr.Errorf(api.ExitFailed, "%s/%d has not returned to checkpoint %s; it has restarted with the data that it had", i.Name, slot, q.checkpoint).
 			Hint("to restore it now: {form checkpoint restore %s/%d %s}", i.Name, slot, q.checkpoint)
-	case spec.Phase == crdt.PhaseStopped:
+	case spec.Phase == appspec.PhaseStopped:
 	case r.Code == codes.Stopping, r.Phase == string(crdt.ClaimLaunching) && r.Code != codes.VMRestarting:
 		waits = true
 	default:
@@ -235,7 +236,7 @@ const ConfirmPause = 500 * time.Millisecond
 
 // CheckVolumeRollback fails unless each replica can start with its checkpoint.
 func CheckVolumeRollback(i api.Instance, to map[int]client.NodeDisk, silent ...stmt.Key) error {
-	if i.HasCopies() && i.Desired.Phase == string(crdt.PhaseStopped) { // it may move away from the earlier disk before its next start
+	if i.HasCopies() && i.Desired.Phase == string(appspec.PhaseStopped) { // it may move away from the earlier disk before its next start
 		return usererr.Errorf(api.ExitFailed, "%s is stopped, and its data goes back only at a restart; nothing was changed", i.Name).
 			Hint("start it, and run the command again: {form start %s}", i.Name)
 	}

@@ -14,6 +14,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/protocol/text/progress"
 	"github.com/formthefog/formation/cmd/internal/protocol/text/usererr"
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/internal/codes"
 )
@@ -41,7 +42,7 @@ func RestorableReplicas(c *client.Client, i api.Instance, h client.Ref) ([]api.R
 	}
 	replicas, err := c.ReachableReplicas(i, h)
 	for _, r := range i.Replicas {
-		isOff := r.Phase == string(crdt.ClaimStopped) && (i.Desired.Phase == string(crdt.PhaseStopped) || r.Code == codes.SwitchedOff) || r.Code == codes.AwaitsData
+		isOff := r.Phase == string(crdt.ClaimStopped) && (i.Desired.Phase == string(appspec.PhaseStopped) || r.Code == codes.SwitchedOff) || r.Code == codes.AwaitsData
 		isListed := slices.ContainsFunc(replicas, func(o api.Replica) bool { return o.Slot == r.Slot })
 		copies, _ := i.ProtectionOf(r.Slot)
 		holds := r.Live != "dead" && cmp.Or(copies.Holder, r.Node) == r.Node
@@ -58,7 +59,7 @@ func RestorableReplicas(c *client.Client, i api.Instance, h client.Ref) ([]api.R
 // PlanRestore works out how replicas would return to a checkpoint. It changes nothing.
 func PlanRestore(ctx context.Context, c *client.Client, i api.Instance, replicas []api.Replica, name string, scope Scope) (*RestorePlan, error) {
 	p := &RestorePlan{inst: i, replicas: replicas, name: name, disks: map[int]DiskReturn{}}
-	p.Starts = i.Desired.Phase == string(crdt.PhaseStopped)
+	p.Starts = i.Desired.Phase == string(appspec.PhaseStopped)
 	if err := cmp.Or(edit.RefuseExpired(i), c.RequireGrantKey(ctx, i.ID, "the restore of a checkpoint")); err != nil {
 		return nil, err
 	}
@@ -114,8 +115,8 @@ func Restore(ctx context.Context, c *client.Client, p *RestorePlan) (restored bo
 			o.returns = append(o.returns, checkpointReturn{replica: r, checkpoint: p.name, disk: *cmp.Or(d.To, &api.DiskTarget{})})
 		}
 	}
-	err = o.bindAndSign(ctx, func(order func(*crdt.Spec)) error {
-		return edit.SignNext(ctx, c, i, edit.Edit{Verb: edit.VerbRestore, GivesUp: p.ChangesPack, Change: func(s *crdt.Spec) {
+	err = o.bindAndSign(ctx, func(order func(*appspec.Spec)) error {
+		return edit.SignNext(ctx, c, i, edit.Edit{Verb: edit.VerbRestore, GivesUp: p.ChangesPack, Change: func(s *appspec.Spec) {
 			for _, d := range p.disks {
 				if d.Change != nil { // only a single replica has one
 					d.Change(s)
@@ -123,7 +124,7 @@ func Restore(ctx context.Context, c *client.Client, p *RestorePlan) (restored bo
 				}
 			}
 			if p.Starts {
-				s.Phase = crdt.PhaseRunning
+				s.Phase = appspec.PhaseRunning
 			}
 		}}.WithOrder(order))
 	})

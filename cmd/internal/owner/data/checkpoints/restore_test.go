@@ -7,6 +7,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/owner/app/ship/shiptest"
 	"github.com/formthefog/formation/cmd/internal/owner/conn/client"
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/internal/codes"
 )
 
@@ -25,7 +26,7 @@ func TestACheckpointIsRestoredIntoAnAppThatDoesNotRun(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			h := shiptest.NewHolder(t)
 			if tt.isStopped {
-				must(t, edit.Spec(h.Ctx, h.Client, h.Now(), func(s *crdt.Spec) { s.Phase = crdt.PhaseStopped }))
+				must(t, edit.Spec(h.Ctx, h.Client, h.Now(), func(s *appspec.Spec) { s.Phase = appspec.PhaseStopped }))
 			}
 			claim, before := h.ReadyClaim(), h.Spec()
 			claim.Phase, claim.Ready = tt.phase, false
@@ -38,7 +39,7 @@ func TestACheckpointIsRestoredIntoAnAppThatDoesNotRun(t *testing.T) {
 			}
 			p, err := PlanRestore(h.Ctx, h.Client, h.Now(), replicas, "saved", ScopeVolumes)
 			must(t, err)
-			var ordered crdt.Spec
+			var ordered appspec.Spec
 			must(t, h.WhenSigned(func() error {
 				_, err := Restore(h.Ctx, h.Client, p)
 				return err
@@ -48,7 +49,7 @@ func TestACheckpointIsRestoredIntoAnAppThatDoesNotRun(t *testing.T) {
 				h.RunOn(h.A)
 			}))
 			// In two changes, the app could start with its old data in between.
-			if s := ordered; s.Phase != crdt.PhaseRunning || s.Restores[0].ID == "" || s.Generation != before.Generation+1 || p.Starts != tt.isStopped {
+			if s := ordered; s.Phase != appspec.PhaseRunning || s.Restores[0].ID == "" || s.Generation != before.Generation+1 || p.Starts != tt.isStopped {
 				t.Errorf("want one change that starts the app again: %+v", s)
 			}
 		})

@@ -18,7 +18,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/protocol/text/advice"
 	"github.com/formthefog/formation/cmd/internal/protocol/text/progress"
 	"github.com/formthefog/formation/cmd/internal/protocol/text/usererr"
-	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/internal/codes"
 	"github.com/formthefog/formation/internal/lists"
@@ -123,9 +123,9 @@ type SavedDisk struct {
 // DiskReturn is what a restore does about a saved disk.
 type DiskReturn struct {
 	SavedDisk
-	To      *api.DiskTarget  // nil: the replica keeps its disk
-	Change  func(*crdt.Spec) // nil: the instance keeps its pack. Otherwise its edit needs givesUp
-	LeftOut Omission         // a warning, unless the disk returns or the user does not want it
+	To      *api.DiskTarget     // nil: the replica keeps its disk
+	Change  func(*appspec.Spec) // nil: the instance keeps its pack. Otherwise its edit needs givesUp
+	LeftOut Omission            // a warning, unless the disk returns or the user does not want it
 }
 
 // PlanDiskReturn decides whether the disk of a copy replaces that of replica r. It changes nothing.
@@ -184,14 +184,14 @@ func PlanDiskReturn(ctx context.Context, c *client.Client, i api.Instance, r api
 			d, err = leaveOut("they were made on another pack, and the other replicas need the current one", advice.Textf("to get them, first run: {form scale %s 1}", i.Name))
 		case scope != ScopeWithPack && isOtherRelease():
 			d, err = leaveOut("they were made on another release", advice.Plain("to return to that release with its disk, run the command again with --with-pack"))
-		case spec.Phase == crdt.PhaseStopped:
+		case spec.Phase == appspec.PhaseStopped:
 			err = usererr.Errorf(api.ExitFailed, "%s is stopped, and can return to the pack of %s only while it runs; nothing was changed", i.Name, saved.What).
 				Hint("start it, and run the command again: {form start %s}", i.Name).Hint("or keep its disk and pack: add --volumes-only")
 		default:
 			if err = edit.CheckNext(ctx, c, i, edit.Edit{GivesUp: true}); err != nil {
 				return err
 			}
-			var earlier func(*crdt.Spec)
+			var earlier func(*appspec.Spec)
 			if scope != ScopeWithPack {
 				d.Pack = keepUpgrade(ctx, c, s, spec, saved.Pack, *root)
 			}
@@ -199,7 +199,7 @@ func PlanDiskReturn(ctx context.Context, c *client.Client, i api.Instance, r api
 			if d.Pack != spec.Pack {
 				to.Pack, to.Leaves = d.Pack, spec.Pack
 			}
-			d.To, d.Change = to, func(s *crdt.Spec) {
+			d.To, d.Change = to, func(s *appspec.Spec) {
 				replicas, size := s.Replicas, s.DiskBytes
 				earlier(s)
 				s.Replicas, s.DiskBytes = replicas, max(s.DiskBytes, size, saved.Bytes+root.Run.VolumeBytes()) // a disk cannot shrink
@@ -213,7 +213,7 @@ func PlanDiskReturn(ctx context.Context, c *client.Client, i api.Instance, r api
 
 // keepUpgrade returns an earlier pack on the base of the present one, so that a restore that undoes commits does not
 // undo form upgrade too. The data matters more, so a failure leaves the earlier pack.
-func keepUpgrade(ctx context.Context, c *client.Client, s *store.Store, spec crdt.Spec, earlier string, root store.Root) string {
+func keepUpgrade(ctx context.Context, c *client.Client, s *store.Store, spec appspec.Spec, earlier string, root store.Root) string {
 	now := c.FindRoot(ctx, s, spec.Pack)
 	if now == nil || now.Base == root.Base || root.Run.Confidential != "" { // a confidential guest gets its key only for granted packs
 		return earlier

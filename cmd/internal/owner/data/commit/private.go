@@ -20,6 +20,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/protocol/appinfo"
 	"github.com/formthefog/formation/cmd/internal/protocol/text/usererr"
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/fogvm/build"
 	"github.com/formthefog/formation/fogvm/guestwire"
 	"github.com/formthefog/formation/fogvm/guestwire/hostsfile"
@@ -183,7 +184,7 @@ func outdatedArchives(have []crdt.Secret, n int, keep ...string) (remove []edit.
 		return id == "" || slices.Contains(keep, id)
 	})
 	slices.SortStableFunc(old, func(x, y crdt.Secret) int { return cmp.Compare(x.SetAt, y.SetAt) })
-	for len(old) > 0 && (len(old)+n > storerun.MaxPrivateParts || len(have)-len(remove)+n > crdt.MaxSecrets) {
+	for len(old) > 0 && (len(old)+n > storerun.MaxPrivateParts || len(have)-len(remove)+n > appspec.MaxSecrets) {
 		oldest := storerun.PrivateArchiveOf(old[0].Name)
 		old = slices.DeleteFunc(old, func(s crdt.Secret) bool {
 			if storerun.PrivateArchiveOf(s.Name) != oldest {

@@ -23,7 +23,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/protocol/text/phrase"
 	"github.com/formthefog/formation/cmd/internal/protocol/text/progress"
 	"github.com/formthefog/formation/cmd/internal/protocol/text/usererr"
-	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/internal/codes"
@@ -68,8 +68,8 @@ func Run(ctx context.Context, c *client.Client, r Request) (done Result, err err
 		return Result{Slot: slot, From: from, To: to}, nil
 	}
 	describeMove(ctx, c, i, slot, from)
-	order := crdt.Move{ID: strings.ToLower(rand.Text()[:10]), To: to}
-	if err := edit.Spec(ctx, c, i, func(s *crdt.Spec) { edit.SetOrder(&s.Moves, slot, order) }); err != nil {
+	order := appspec.Move{ID: strings.ToLower(rand.Text()[:10]), To: to}
+	if err := edit.Spec(ctx, c, i, func(s *appspec.Spec) { edit.SetOrder(&s.Moves, slot, order) }); err != nil {
 		return done, err
 	}
 	done = (Result{Slot: slot, From: from})
@@ -153,7 +153,7 @@ func checkMove(ctx context.Context, c *client.Client, i api.Instance, slot int, 
 }
 
 // whyNoTarget returns "" if a replica can move to a node, as far as a client can tell.
-func whyNoTarget(spec crdt.Spec, i api.Instance, slot int, n api.Node) string {
+func whyNoTarget(spec appspec.Spec, i api.Instance, slot int, n api.Node) string {
 	if slices.ContainsFunc(i.Replicas, func(r api.Replica) bool { return r.Node == n.Key && r.Slot != slot }) {
 		return "it runs another replica of the instance"
 	}
@@ -162,7 +162,7 @@ func whyNoTarget(spec crdt.Spec, i api.Instance, slot int, n api.Node) string {
 
 // awaitMove waits until the nodes have carried an order out, and returns the replica's node and
 // Moved.Restarted.
-func awaitMove(ctx context.Context, c *client.Client, i api.Instance, slot int, order crdt.Move) (node stmt.Key, restarted string, err error) {
+func awaitMove(ctx context.Context, c *client.Client, i api.Instance, slot int, order appspec.Move) (node stmt.Key, restarted string, err error) {
 	step := progress.Start(ctx, client.KindWait, fmt.Sprintf("moving %s/%d", i.Name, slot))
 	defer step.Done()
 	last, err := await.Until(ctx, c, i.ID, func(w *client.Waiting, i api.Instance) (bool, error) {
@@ -195,7 +195,7 @@ func awaitReplica(ctx context.Context, c *client.Client, i api.Instance, slot in
 	defer report.Done()
 	last, err := await.Until(ctx, c, i.ID, func(w *client.Waiting, i api.Instance) (bool, error) {
 		report.Report(ctx, i)
-		if i.Desired.Phase == string(crdt.PhaseStopped) || len(i.Spec.HeldFor) > 0 || slices.ContainsFunc(i.Replicas, func(r api.Replica) bool {
+		if i.Desired.Phase == string(appspec.PhaseStopped) || len(i.Spec.HeldFor) > 0 || slices.ContainsFunc(i.Replicas, func(r api.Replica) bool {
 			return r.Slot == slot && appinfo.HoldsSlot(r) && (r.Ready || r.Code == codes.SwitchedOff)
 		}) {
 			return true, nil

@@ -17,6 +17,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/protocol/text/progress"
 	"github.com/formthefog/formation/cmd/internal/protocol/text/usererr"
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/crdt/stmt"
 )
@@ -39,7 +40,7 @@ type TakeoverPlan struct {
 	Automatic bool
 
 	instance api.Instance
-	order    crdt.Takeover
+	order    appspec.Takeover
 }
 
 const (
@@ -81,7 +82,7 @@ func PlanTakeover(ctx context.Context, c *client.Client, r TakeoverRequest) (*Ta
 	if p.Successor.IsZero() {
 		return nil, usererr.Errorf(api.ExitFailed, "no node can take %s over: it %s", name, p.Text).Hint("start one of those nodes, or load a backup with {form restore}")
 	}
-	t.order = crdt.Takeover{Node: p.Successor, Era: p.Era, After: p.Epoch, AcceptLoss: r.AcceptLoss}
+	t.order = appspec.Takeover{Node: p.Successor, Era: p.Era, After: p.Epoch, AcceptLoss: r.AcceptLoss}
 	var wasInStep bool
 	t.Loss, wasInStep = describeTakeoverLoss(i, p, c.NodeName(ctx, p.Holder))
 	if !wasInStep && !r.AcceptLoss {
@@ -142,7 +143,7 @@ func awaitVerdict(ctx context.Context, c *client.Client, i api.Instance, first a
 // all confirmed writes when anybody last knew.
 func describeTakeoverLoss(i api.Instance, p api.Protection, holder string) (loss string, wasInStep bool) {
 	if p.Successor == p.Holder {
-		return "any writes that another node has confirmed since it took the replica over, if one did", i.Spec.Replicate != crdt.ReplicateAsync
+		return "any writes that another node has confirmed since it took the replica over, if one did", i.Spec.Replicate != appspec.ReplicateAsync
 	}
 	var own api.Copy
 	if at := slices.IndexFunc(p.Copies, func(c api.Copy) bool { return c.Node == p.Successor }); at >= 0 {
@@ -155,7 +156,7 @@ func describeTakeoverLoss(i api.Instance, p api.Protection, holder string) (loss
 	switch {
 	case own.State != crdt.CopyInStep:
 		return fmt.Sprintf("all writes %s, because its copy is not in step", since), false
-	case i.Spec.Replicate != crdt.ReplicateSync && i.Spec.Replicate != crdt.ReplicateStrict:
+	case i.Spec.Replicate != appspec.ReplicateSync && i.Spec.Replicate != appspec.ReplicateStrict:
 		return fmt.Sprintf("all writes %s, and those of the seconds before, because its copies are not synchronous", since), false
 	case p.NeedsAcceptLoss:
 		return fmt.Sprintf("the writes %s, and the last ones before, because a standby that does not answer may have confirmed them", since), false
@@ -173,7 +174,7 @@ func Takeover(ctx context.Context, c *client.Client, p *TakeoverPlan) (done Resu
 	if !p.Automatic {
 		order := p.order
 		keyholder.AcceptAnyDisk(c, p.instance.ID, p.Slot)
-		err = edit.Spec(ctx, c, p.instance, func(s *crdt.Spec) {
+		err = edit.Spec(ctx, c, p.instance, func(s *appspec.Spec) {
 			order.Era = max(order.Era, s.Takeovers[p.Slot].Era+1)
 			edit.SetOrder(&s.Takeovers, p.Slot, order)
 			grant.AllowOlder(s, p.Slot) // the owner has accepted p.Loss
@@ -223,12 +224,12 @@ func awaitTakeover(ctx context.Context, c *client.Client, t *TakeoverPlan) error
 
 // withdrawTakeover makes an order void, also after an interrupt: every record is later than the epoch
 // 0. The order's era stays in the spec, so that the next order gets a higher one.
-func withdrawTakeover(ctx context.Context, c *client.Client, p *TakeoverPlan, order crdt.Takeover) error {
+func withdrawTakeover(ctx context.Context, c *client.Client, p *TakeoverPlan, order appspec.Takeover) error {
 	ctx, cancel := client.Uninterruptible(ctx)
 	defer cancel()
-	err := edit.Spec(ctx, c, p.instance, func(s *crdt.Spec) {
+	err := edit.Spec(ctx, c, p.instance, func(s *appspec.Spec) {
 		if s.Takeovers[p.Slot] == order {
-			s.Takeovers[p.Slot] = crdt.Takeover{Node: order.Node, Era: order.Era}
+			s.Takeovers[p.Slot] = appspec.Takeover{Node: order.Node, Era: order.Era}
 		}
 	})
 	if err != nil {

@@ -16,6 +16,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/protocol/text/advice"
 	"github.com/formthefog/formation/cmd/internal/protocol/text/progress"
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/internal/testing/testwait"
 )
@@ -39,7 +40,7 @@ func inBackground(verb func() (Result, error)) func() (Result, error) {
 	}
 }
 
-func awaitOrder(p shiptest.Pair) crdt.Takeover {
+func awaitOrder(p shiptest.Pair) appspec.Takeover {
 	testwait.Until(p.T, time.Minute, "the order", func() bool { return p.Instances()[0].Takeovers[0].After != 0 })
 	return p.Instances()[0].Takeovers[0]
 }
@@ -116,7 +117,7 @@ func TestTakeoverWithdrawsEachOrderAndRaisesTheEra(t *testing.T) {
 		must(t, err)
 		wait := inBackground(func() (Result, error) { return Takeover(ctx, p.Client, plan) })
 		era := uint16(at + 1)
-		if got := awaitOrder(p); got != (crdt.Takeover{Node: p.A.Key, Era: era, After: clienttest.FirstEpoch}) {
+		if got := awaitOrder(p); got != (appspec.Takeover{Node: p.A.Key, Era: era, After: clienttest.FirstEpoch}) {
 			t.Errorf("%s: the order is %+v", end, got)
 		}
 		switch end {
@@ -141,7 +142,7 @@ func TestTakeoverWithdrawsEachOrderAndRaisesTheEra(t *testing.T) {
 func TestMoveEndsAsTheNodesReport(t *testing.T) {
 	t.Parallel()
 	p := shiptest.NewPair(t, "sync", crdt.CopyInStep)
-	var last crdt.Move
+	var last appspec.Move
 	for _, failure := range []string{"a has no room", ""} {
 		r := Request{Instance: p.Instance(p.Client, p.ID), Replica: client.Ref{Slot: -1}, To: "a", Wait: true}
 		wait := inBackground(func() (Result, error) { return Run(t.Context(), p.Client, r) })
@@ -206,7 +207,7 @@ func TestTakeoverSucceedsAfterTheCopiesWereTurnedOff(t *testing.T) {
 	t.Parallel()
 	p := shiptest.NewPair(t, "sync", crdt.CopyInStep)
 	p.KillHolder()
-	must(t, edit.Spec(t.Context(), p.Client, p.Instance(p.Client, p.ID), func(s *crdt.Spec) { s.Replicate = crdt.ReplicateOff }))
+	must(t, edit.Spec(t.Context(), p.Client, p.Instance(p.Client, p.ID), func(s *appspec.Spec) { s.Replicate = appspec.ReplicateOff }))
 	plan, err := planTakeover(t.Context(), p, true)
 	must(t, err)
 	p.B.Publish(p.ID, crdt.Claim{Phase: crdt.ClaimRunning}) // the record of the copies has ended

@@ -22,7 +22,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/protocol/backups/backup"
 	"github.com/formthefog/formation/cmd/internal/protocol/text/progress"
 	"github.com/formthefog/formation/cmd/internal/protocol/text/usererr"
-	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/instancekey"
 	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/fogvm/confidential/custody"
@@ -37,9 +37,9 @@ import (
 type diskSource struct {
 	id, name string
 	slot     int
-	epoch    uint64      // of the spec in a backup
-	grant    *crdt.Grant // as it was then; it has the keys of disks that the slot had inherited itself
-	isLatest bool        // it is from the record of the deletion
+	epoch    uint64         // of the spec in a backup
+	grant    *appspec.Grant // as it was then; it has the keys of disks that the slot had inherited itself
+	isLatest bool           // it is from the record of the deletion
 }
 
 // verifyConfidentialSource replaces the manifest of a confidential backup by what the owner has signed.
@@ -134,7 +134,7 @@ func verifyDeletedSource(ctx context.Context, c *client.Client, p *Plan, h clien
 // planConfidentialRestore refuses a restore between a confidential and an ordinary instance, and one that would expose
 // its source. It sets the grant of a new instance.
 func planConfidentialRestore(ctx context.Context, c *client.Client, p *Plan) (err error) {
-	var target crdt.Spec
+	var target appspec.Spec
 	if p.Instance.ID != "" {
 		if _, target, err = c.LoadSpec(ctx, p.Instance); err != nil {
 			return err
@@ -218,7 +218,7 @@ func useLatestAccess(ctx context.Context, c *client.Client, p *Plan, r grant.Rec
 		return nil
 	}
 	var own ship.Settings
-	err := own.ChooseSSHKeys(ctx, c, crdt.Spec{})
+	err := own.ChooseSSHKeys(ctx, c, appspec.Spec{})
 	var revived []string
 	if p.target.On == nil && saved.Hosts == backup.HostsAny {
 		revived = append(revived, "any node as a host")
@@ -227,7 +227,7 @@ func useLatestAccess(ctx context.Context, c *client.Client, p *Plan, r grant.Rec
 			revived = append(revived, "the host "+k.String())
 		}
 	}
-	for _, reader := range readers.ListKeys(nil, crdt.Spec{SSHKeys: appinfo.MissingFrom(saved.SSHKeys, own.SSHKeys)}) {
+	for _, reader := range readers.ListKeys(nil, appspec.Spec{SSHKeys: appinfo.MissingFrom(saved.SSHKeys, own.SSHKeys)}) {
 		revived = append(revived, "the SSH key "+reader.Name)
 	}
 	if err == nil && len(revived) > 0 {
@@ -237,10 +237,10 @@ func useLatestAccess(ctx context.Context, c *client.Client, p *Plan, r grant.Rec
 }
 
 // allowDisks returns the change of the spec that lets the replica open the restored disks.
-func (j *restoreJob) allowDisks() (func(*crdt.Spec), error) {
+func (j *restoreJob) allowDisks() (func(*appspec.Spec), error) {
 	from, slot := j.plan.from, j.plan.Slot
 	key, err := j.Key()
-	return func(s *crdt.Spec) {
+	return func(s *appspec.Spec) {
 		if from == nil {
 			return
 		}
@@ -280,7 +280,7 @@ func (j *restoreJob) writeCheckedDisks(w io.Writer, withDisk bool) error {
 // warnUnopened tells what nobody has checked, if a confidential restore ends without a guest. A held app has a guest,
 // which has opened its disks.
 func (j *restoreJob) warnUnopened(ctx context.Context) {
-	if j.plan.from == nil || j.inst.Desired.Phase != string(crdt.PhaseStopped) {
+	if j.plan.from == nil || j.inst.Desired.Phase != string(appspec.PhaseStopped) {
 		return
 	}
 	checked := "form has checked that your key opens them, but only a guest can check their files"

@@ -10,7 +10,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/protocol/backups/backup"
 	"github.com/formthefog/formation/cmd/internal/protocol/text/progress"
 	"github.com/formthefog/formation/cmd/internal/protocol/text/usererr"
-	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/reach"
 	"github.com/formthefog/formation/internal/fence"
 )
@@ -65,7 +65,7 @@ func (p *Plan) checkCopyCanClose() error {
 }
 
 // closeCopy changes the spec of a new instance, if that is a copy. The owner's flags apply afterwards.
-func (p *Plan) closeCopy(s *crdt.Spec) {
+func (p *Plan) closeCopy(s *appspec.Spec) {
 	s.Private = s.Private || p.isCopy()
 	switch {
 	case !p.isCopyOfService():
@@ -77,7 +77,7 @@ func (p *Plan) closeCopy(s *crdt.Spec) {
 }
 
 // noteClosed tells what a new copy cannot do, and how to change that.
-func (p *Plan) noteClosed(ctx context.Context, s crdt.Spec) {
+func (p *Plan) noteClosed(ctx context.Context, s appspec.Spec) {
 	if !p.isCopy() {
 		return
 	}
@@ -97,7 +97,7 @@ func (p *Plan) noteClosed(ctx context.Context, s crdt.Spec) {
 
 // isClosedCopyOf reports whether a backup is that of a copy of this service. The copy's fence only kept it from the
 // original, so it must not come back with the data.
-func isClosedCopyOf(saved, original crdt.Spec) bool {
+func isClosedCopyOf(saved, original appspec.Spec) bool {
 	isSame := func(name string) bool { return saved.Env[name] != "" && saved.Env[name] == original.Env[name] }
 	return saved.Private && !original.Private && isSame(appinfo.ProjectVariable) && isSame(appinfo.ServiceVariable)
 }

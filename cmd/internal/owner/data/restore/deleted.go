@@ -26,6 +26,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/protocol/text/progress"
 	"github.com/formthefog/formation/cmd/internal/protocol/text/usererr"
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/internal/codes"
 	"github.com/formthefog/formation/internal/wakeup"
@@ -78,7 +79,7 @@ func PlanDeleted(ctx context.Context, c *client.Client, h client.Ref, to Target)
 		return nil, err
 	}
 	if p.target.Command = cmp.Or(pending.Command, p.command()); to.On != nil && !strings.Contains(p.target.Command, onFlag) {
-		p.target.Command = fmt.Sprintf("%.*s", crdt.MaxRestoreCommand, p.target.Command+onFlag+strings.Join(to.On, ","))
+		p.target.Command = fmt.Sprintf("%.*s", appspec.MaxRestoreCommand, p.target.Command+onFlag+strings.Join(to.On, ","))
 	}
 	var living crdt.Record
 	if len(records) == 0 {
@@ -96,7 +97,7 @@ func PlanDeleted(ctx context.Context, c *client.Client, h client.Ref, to Target)
 			replicas, err = p.findReplicas(ctx, c, h, records)
 		}
 	} else {
-		var spec crdt.Spec
+		var spec appspec.Spec
 		_, spec, err = c.LoadSpec(ctx, i)
 		p.deleted.LeftVolumes = api.LeftVolumes{ID: pending.ID, Pack: i.Pack, Secrets: spec.HeldFor}
 		for slot := p.Slot + 1; slot < spec.Replicas; slot++ {
@@ -275,7 +276,7 @@ func matchRelease(r crdt.Record, pack string) crdt.Record {
 		return r
 	}
 	r.Secrets = slices.DeleteFunc(slices.Clone(r.Secrets), func(s crdt.SecretChange) bool {
-		isReplaced := slices.ContainsFunc(r.Spec.Fallback.Secrets, func(f crdt.FormerSecret) bool { return f.Name == s.Was.Name })
+		isReplaced := slices.ContainsFunc(r.Spec.Fallback.Secrets, func(f appspec.FormerSecret) bool { return f.Name == s.Was.Name })
 		if isReplaced {
 			previous.HeldFor = append(slices.Clip(previous.HeldFor), storerun.NeededSecret(s.Was.Name, s.Was.Env))
 		}
@@ -314,7 +315,7 @@ func nameOfDeleted(ctx context.Context, c *client.Client, h client.Ref, records 
 // They must include the node that has kept its volumes. A resumed restore without a choice keeps the
 // instance on that node.
 func chooseHostsOfDeleted(ctx context.Context, c *client.Client, p *Plan) (hosts hosting.Choice, err error) {
-	s := crdt.Spec{Name: p.Name}
+	s := appspec.Spec{Name: p.Name}
 	if s.Owner, err = c.Owner(); err != nil {
 		return hosts, err
 	}
@@ -346,7 +347,7 @@ func chooseHostsOfDeleted(ctx context.Context, c *client.Client, p *Plan) (hosts
 			return hosts, err
 		}
 	}
-	if begun := p.Instance.Spec; !hosts.IsMade() && begun.Labels[crdt.HostsLabel] != "" {
+	if begun := p.Instance.Spec; !hosts.IsMade() && begun.Labels[appspec.HostsLabel] != "" {
 		hosts.Keys = begun.Operators
 	}
 	if !hosts.IsMade() && p.from != nil {

@@ -23,6 +23,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/protocol/text/progress"
 	"github.com/formthefog/formation/cmd/internal/protocol/text/usererr"
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/internal/fence"
@@ -193,7 +194,7 @@ func (v deletedVolumes) rank(instance string) int {
 	if v.instanceID() == instance {
 		return v.Slot
 	}
-	return crdt.MaxReplicas
+	return appspec.MaxReplicas
 }
 
 // offer describes the volumes, with the command that restores them.
@@ -312,7 +313,7 @@ func recordOfLiving(ctx context.Context, c *client.Client, h client.Ref) (crdt.R
 
 // findUnused returns the newest volumes that a replica of s has left behind. Their ID is "" if there are none, or if
 // h also names a deleted instance.
-func findUnused(ctx context.Context, c *client.Client, h client.Ref, s crdt.Spec) (found deletedVolumes, err error) {
+func findUnused(ctx context.Context, c *client.Client, h client.Ref, s appspec.Spec) (found deletedVolumes, err error) {
 	if deleted, _, err := surveyDeleted(ctx, c); err != nil || slices.ContainsFunc(deleted, func(v deletedVolumes) bool { return v.belongTo(h) }) {
 		return found, err
 	}

@@ -15,6 +15,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/protocol/text/progress"
 	"github.com/formthefog/formation/cmd/internal/protocol/text/usererr"
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/internal/codes"
 )
@@ -130,7 +131,7 @@ func (j *restoreJob) mustWaitForData(ctx context.Context) (bool, error) {
 		return true, nil
 	}
 	_, spec, err := j.LoadSpec(ctx, j.inst)
-	if err != nil || pendingRestore(spec, j.plan.Slot) == (crdt.Restore{}) {
+	if err != nil || pendingRestore(spec, j.plan.Slot) == (appspec.Restore{}) {
 		return false, err
 	}
 	list, err := j.DisksOn(ctx, j.host.Node, j.inst.ID) // a stopped instance may never have had data

@@ -17,6 +17,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/protocol/text/progress"
 	"github.com/formthefog/formation/cmd/internal/protocol/text/usererr"
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/internal/domain"
 )
 
@@ -31,7 +32,7 @@ type relatives struct {
 }
 
 // savedSpec returns the spec of the source, with the hosts, the fence and the reach that the owner has chosen since.
-func (p *Plan) savedSpec() crdt.Spec {
+func (p *Plan) savedSpec() appspec.Spec {
 	s := p.Source.Spec()
 	s.Fence = s.Fence.Narrow(p.laterFence)
 	if p.Source.LacksItsFence() && !p.laterFence.Network().IsZero() {

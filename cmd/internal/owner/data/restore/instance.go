@@ -26,6 +26,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/protocol/text/progress"
 	"github.com/formthefog/formation/cmd/internal/protocol/text/usererr"
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/fogvm/guestwire"
@@ -33,9 +34,9 @@ import (
 )
 
 // pendingRestore returns the restore that a spec names for a slot, in either form, or the zero value.
-func pendingRestore(s crdt.Spec, slot int) crdt.Restore {
+func pendingRestore(s appspec.Spec, slot int) appspec.Restore {
 	if appinfo.WaitsByVariables(s) {
-		return crdt.Restore{ID: s.Env[guestwire.VolumesSource], Command: s.Env[guestwire.VolumesCommand]}
+		return appspec.Restore{ID: s.Env[guestwire.VolumesSource], Command: s.Env[guestwire.VolumesCommand]}
 	}
 	return s.Restores[slot]
 }
@@ -43,7 +44,7 @@ func pendingRestore(s crdt.Spec, slot int) crdt.Restore {
 // prepareInstance creates the instance, or completes one that an interrupted restore has left. Its
 // app cannot start before it has the data.
 func (j *restoreJob) prepareInstance(ctx context.Context) error {
-	mark := func(s *crdt.Spec) {
+	mark := func(s *appspec.Spec) {
 		if s.Env[guestwire.VolumesVariable] == "" { // otherwise it waits already
 			j.nameRestore(s)
 			s.Labels = client.Edits{Set: map[string]string{plan.RestoresLabel: plan.RestoresRun}}.ApplyTo(s.Labels)
@@ -58,10 +59,10 @@ func (j *restoreJob) prepareInstance(ctx context.Context) error {
 // makeShipRequest returns the ship that creates a plan's instance.
 func (p *Plan) makeShipRequest(ctx context.Context, c *client.Client, s *store.Store) (r ship.Request, err error) {
 	saved, to := p.savedSpec(), p.target
-	var spec crdt.Spec
+	var spec appspec.Spec
 	release.Copy(&spec, saved, release.Release)
 	release.Copy(&spec, saved, release.Policy)
-	spec.Name, spec.Phase, spec.Replicas, spec.HeldFor, spec.Grant = p.Name, crdt.PhaseRunning, saved.Replicas, p.HeldFor, p.grant
+	spec.Name, spec.Phase, spec.Replicas, spec.HeldFor, spec.Grant = p.Name, appspec.PhaseRunning, saved.Replicas, p.HeldFor, p.grant
 	// Nobody has signed the source, and it must not give back a right that the owner has revoked since.
 	spec.Delegates, spec.Unknown, spec.PublicChain = nil, nil, false
 	spec.Fence = saved.Fence.Network()
@@ -70,7 +71,7 @@ func (p *Plan) makeShipRequest(ctx context.Context, c *client.Client, s *store.S
 		spec.Labels = client.Edits{Drop: []string{plan.TasksLabel}}.ApplyTo(spec.Labels)
 	}
 	// The ship and adoptPolicy check these against the present swarm.
-	spec.Disk, spec.Voters, spec.Domains, spec.Jobs, spec.Backups = "", nil, nil, nil, crdt.Backups{}
+	spec.Disk, spec.Voters, spec.Domains, spec.Jobs, spec.Backups = "", nil, nil, nil, appspec.Backups{}
 	r = ship.Request{Spec: &spec, Secrets: p.secrets, Domains: owndomain.ForRestore(ctx, saved.Domains, saved.Name, p.Name), Settings: ship.Settings{
 		Env: to.Env, Labels: to.Labels, Region: to.Region, SSHKeys: saved.SSHKeys, Replicate: to.Replicate, On: to.On, Fence: to.Fence, Reach: to.Reach,
 		Voters: hosting.Voters{Count: cmp.Or(p.Source.Settings, &backup.Settings{}).Voters},
@@ -111,7 +112,7 @@ func (p *Plan) CheckNewInstance(ctx context.Context, c *client.Client) error {
 }
 
 // createInstance ships the plan's instance. mark makes it wait for its data.
-func (j *restoreJob) createInstance(ctx context.Context, mark func(*crdt.Spec)) error {
+func (j *restoreJob) createInstance(ctx context.Context, mark func(*appspec.Spec)) error {
 	p := j.plan
 	return j.WithStore(ctx, func(s *store.Store) error {
 		r, err := p.makeShipRequest(ctx, j.Client, s)
@@ -143,7 +144,7 @@ func (j *restoreJob) createInstance(ctx context.Context, mark func(*crdt.Spec)) 
 // restoreWithoutData is Apply for a source that has only a pack, settings and secrets.
 func (j *restoreJob) restoreWithoutData(ctx context.Context) (done Result, err error) {
 	if j.inst.ID == "" {
-		err = j.createInstance(ctx, func(s *crdt.Spec) {
+		err = j.createInstance(ctx, func(s *appspec.Spec) {
 			if len(s.HeldFor) > 0 { // an older node would start the app
 				s.Labels = client.Edits{Set: map[string]string{plan.RestoresLabel: plan.RestoresRun}}.ApplyTo(s.Labels)
 			}
@@ -162,7 +163,7 @@ func (j *restoreJob) restoreWithoutData(ctx context.Context) (done Result, err e
 		err = j.finishPolicy(ctx)
 	}
 	held := j.inst.Spec.HeldFor
-	if err == nil && len(held) == 0 && j.inst.Desired.Phase != string(crdt.PhaseStopped) {
+	if err == nil && len(held) == 0 && j.inst.Desired.Phase != string(appspec.PhaseStopped) {
 		err = await.Ready(ctx, j.Client, j.inst.ID, await.Release{Pack: j.inst.Pack, AnyRelease: true})
 	}
 	if err == nil {
@@ -186,8 +187,8 @@ func AwaitClaim(ctx context.Context, c *client.Client, id string) (api.Instance,
 const maxHeldKeys = crdt.MaxOps - 24
 
 // holdOtherReplicas keeps the replicas that a backup does not contain from starting empty.
-func holdOtherReplicas(s *crdt.Spec) {
-	if s.Partition == crdt.PartitionFence { // the others are standbys, which have no volumes
+func holdOtherReplicas(s *appspec.Spec) {
+	if s.Partition == appspec.PartitionFence { // the others are standbys, which have no volumes
 		return
 	}
 	for slot := range s.Replicas {
@@ -198,7 +199,7 @@ func holdOtherReplicas(s *crdt.Spec) {
 }
 
 // waitingSlots returns the replicas whose restore has not begun.
-func waitingSlots(s crdt.Spec) (slots []int) {
+func waitingSlots(s appspec.Spec) (slots []int) {
 	for slot := range s.Replicas {
 		if s.Restores[slot] == appinfo.NotBegun {
 			slots = append(slots, slot)
@@ -221,7 +222,7 @@ func (j *restoreJob) warnOtherReplicas(ctx context.Context) {
 
 // resumeInstance applies the options of this restore to a waiting instance. The command that created
 // the instance has decided which of the source's secrets it gets. Only an older form has not.
-func (j *restoreJob) resumeInstance(ctx context.Context, mark func(*crdt.Spec)) error {
+func (j *restoreJob) resumeInstance(ctx context.Context, mark func(*appspec.Spec)) error {
 	w, err := edit.NewSecretWriter(ctx, j.Client, j.inst)
 	if err != nil {
 		return err
@@ -252,7 +253,7 @@ func (j *restoreJob) resumeInstance(ctx context.Context, mark func(*crdt.Spec)) 
 			return err
 		}
 	}
-	return edit.SpecWithSecrets(ctx, j.Client, j.inst, func(s *crdt.Spec, have []crdt.Secret) {
+	return edit.SpecWithSecrets(ctx, j.Client, j.inst, func(s *appspec.Spec, have []crdt.Secret) {
 		ship.Settings{Env: to.Env, Labels: to.Labels, Region: to.Region, KeepSSHKeys: true}.Change(s)
 		if undecided {
 			s.HeldFor = j.plan.HeldFor
@@ -263,7 +264,7 @@ func (j *restoreJob) resumeInstance(ctx context.Context, mark func(*crdt.Spec)) 
 	})
 }
 
-func (j *restoreJob) nameRestore(s *crdt.Spec) {
+func (j *restoreJob) nameRestore(s *appspec.Spec) {
 	if begun := s.Restores[j.plan.Slot]; begun.ID == j.entry.ID {
 		j.entry.On = cmp.Or(j.entry.On, begun.On)
 	}

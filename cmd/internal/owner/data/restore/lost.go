@@ -13,7 +13,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/protocol/appinfo"
 	"github.com/formthefog/formation/cmd/internal/protocol/text/progress"
 	"github.com/formthefog/formation/cmd/internal/protocol/text/usererr"
-	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/internal/codes"
 )
@@ -36,12 +36,12 @@ func isLost(i api.Instance, slot int) bool {
 }
 
 // staysUnclaimed reports whether a replica has no node and gets none by itself, as after the removal of its node.
-func staysUnclaimed(ctx context.Context, c *client.Client, s crdt.Spec, i api.Instance, slot int) (bool, error) {
+func staysUnclaimed(ctx context.Context, c *client.Client, s appspec.Spec, i api.Instance, slot int) (bool, error) {
 	copies, _ := i.ProtectionOf(slot)
 	if !copies.Successor.IsZero() || slices.ContainsFunc(i.Replicas, func(r api.Replica) bool { return r.Slot == slot }) {
 		return false, nil
 	}
-	if isStopped := s.Phase == crdt.PhaseStopped; isStopped || len(s.Operators) == 0 {
+	if isStopped := s.Phase == appspec.PhaseStopped; isStopped || len(s.Operators) == 0 {
 		return isStopped, nil
 	}
 	hosts, err := hosting.Load(ctx, c, s)
@@ -69,15 +69,15 @@ func (j *restoreJob) replaceLostHost(ctx context.Context) error {
 		return err
 	}
 	slot := j.plan.Slot
-	err = j.sign(ctx, func(s *crdt.Spec) {
+	err = j.sign(ctx, func(s *appspec.Spec) {
 		for n := range s.Replicas { // with other hosts, the other replicas would start empty
-			if n == slot || changesHosts && s.Partition != crdt.PartitionFence {
+			if n == slot || changesHosts && s.Partition != appspec.PartitionFence {
 				order := appinfo.NotBegun
 				if n == slot {
-					order = crdt.Restore{ID: lostRestore, Command: j.entry.Command}
+					order = appspec.Restore{ID: lostRestore, Command: j.entry.Command}
 				}
 				edit.SetOrder(&s.Restores, n, order)
-				edit.SetOrder(&s.Takeovers, n, crdt.Takeover{Node: s.Owner, Era: max(s.Takeovers[n].Era, 1), Restore: order.ID, Floor: s.Generation * plan.FloorStride})
+				edit.SetOrder(&s.Takeovers, n, appspec.Takeover{Node: s.Owner, Era: max(s.Takeovers[n].Era, 1), Restore: order.ID, Floor: s.Generation * plan.FloorStride})
 			}
 		}
 		s.Labels = client.Edits{Set: map[string]string{plan.RestoresLabel: plan.RestoresRun}}.ApplyTo(s.Labels)
@@ -105,7 +105,7 @@ func (j *restoreJob) replaceLostHost(ctx context.Context) error {
 }
 
 // checkNextHosts fails unless a node can obey the order. It reports whether the restore names other hosts than s.
-func (j *restoreJob) checkNextHosts(ctx context.Context, s crdt.Spec) (differ bool, err error) {
+func (j *restoreJob) checkNextHosts(ctx context.Context, s appspec.Spec) (differ bool, err error) {
 	former := s.Operators
 	choice, err := hosting.Resolve(ctx, j.Client, j.plan.target.On, s.Operators, s.Grant)
 	if err != nil {
@@ -124,7 +124,7 @@ func (j *restoreJob) checkNextHosts(ctx context.Context, s crdt.Spec) (differ bo
 }
 
 // passFloor lets the order to replace lost data apply to the upload, which takes the place of lostRestore.
-func (j *restoreJob) passFloor(s *crdt.Spec) {
+func (j *restoreJob) passFloor(s *appspec.Spec) {
 	order := s.Takeovers[j.plan.Slot]
 	if s.RestoreFloor(j.plan.Slot) > 0 && j.host.Code == codes.AwaitsData {
 		order.Restore = j.entry.ID

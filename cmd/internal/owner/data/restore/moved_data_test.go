@@ -15,7 +15,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/protocol/api"
 	"github.com/formthefog/formation/cmd/internal/protocol/appinfo"
 	"github.com/formthefog/formation/cmd/internal/protocol/history"
-	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 )
 
 // uploadByte uploads one byte for the replica on a. during runs meanwhile.
@@ -33,7 +33,7 @@ func uploadByte(h *shiptest.Holder, replaces bool, during func()) func() error {
 		_, err := w.Write([]byte{1})
 		return err
 	}}
-	job := &restoreJob{Client: h.Client, plan: p, inst: i, host: i.Replicas[0], entry: crdt.Restore{ID: "upload", Command: "form restore"}}
+	job := &restoreJob{Client: h.Client, plan: p, inst: i, host: i.Replicas[0], entry: appspec.Restore{ID: "upload", Command: "form restore"}}
 	return func() error { return job.deliverData(h.Ctx) }
 }
 
@@ -62,7 +62,7 @@ func TestSignedRestoreIsWithdrawnIfTheReplicaLeaves(t *testing.T) {
 			h := shiptest.NewHolder(t)
 			if tt.neverRan {
 				h.DiskList.Store([]api.Disk{})
-				must(t, edit.Spec(h.Ctx, h.Client, h.Now(), func(s *crdt.Spec) { s.Restores = map[int]crdt.Restore{0: appinfo.NotBegun} }))
+				must(t, edit.Spec(h.Ctx, h.Client, h.Now(), func(s *appspec.Spec) { s.Restores = map[int]appspec.Restore{0: appinfo.NotBegun} }))
 			}
 			h.WantError(h.WhenSigned(uploadByte(h, tt.replaces, func() {}), func() { tt.then(h) }), "node a")
 			if _, stays := h.Spec().Restores[0]; stays != tt.stays {

@@ -27,7 +27,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/protocol/text/phrase"
 	"github.com/formthefog/formation/cmd/internal/protocol/text/progress"
 	"github.com/formthefog/formation/cmd/internal/protocol/text/usererr"
-	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/internal/fence"
 	"github.com/formthefog/formation/store"
@@ -87,8 +87,8 @@ type Plan struct {
 	isRepeatable bool             // writeDisk can be called again
 	further      []deletedVolumes // of the replicas that follow deleted
 
-	from  *diskSource // nil unless the source is confidential
-	grant *crdt.Grant // with from: the target's
+	from  *diskSource    // nil unless the source is confidential
+	grant *appspec.Grant // with from: the target's
 
 	hosts          hosting.Choice // of a deleted instance, once it has its volumes
 	laterFence     fence.Fence
@@ -280,13 +280,13 @@ func errInvalidName(name string) error {
 
 // findResumable is findTarget for a restore that must create its instance. It accepts an instance
 // that the same command has left without data, and returns that restore.
-func findResumable(ctx context.Context, c *client.Client, p *Plan) (crdt.Restore, error) {
+func findResumable(ctx context.Context, c *client.Client, p *Plan) (appspec.Restore, error) {
 	if err := findTarget(ctx, c, p); err != nil || p.Instance.ID == "" {
-		return crdt.Restore{}, err
+		return appspec.Restore{}, err
 	}
 	_, spec, err := c.LoadSpec(ctx, p.Instance)
 	if err != nil {
-		return crdt.Restore{}, err
+		return appspec.Restore{}, err
 	}
 	for slot := range spec.Replicas {
 		if r := pendingRestore(spec, slot); appinfo.AwaitsData(spec, p.Instance, slot) && (r.Command == p.command() || strings.HasPrefix(r.Command, p.command()+onFlag)) {
@@ -295,7 +295,7 @@ func findResumable(ctx context.Context, c *client.Client, p *Plan) (crdt.Restore
 			return r, nil
 		}
 	}
-	return crdt.Restore{}, usererr.Errorf(api.ExitUsage, "instance %s already exists", p.Name).
+	return appspec.Restore{}, usererr.Errorf(api.ExitUsage, "instance %s already exists", p.Name).
 		Hint("if a command that created it was interrupted, the nodes have finished it: {form status %s}", p.Name).
 		Hint("choose another name, or delete that one first: {form rm %s}", p.Name)
 }
@@ -384,7 +384,7 @@ func neededSecrets(ctx context.Context, c *client.Client, m backup.Manifest) ([]
 		return nil, err
 	}
 	for _, s := range au.Instances() {
-		if s.Name == m.Name && s.Pack == m.Pack && pendingRestore(s, m.Slot) == (crdt.Restore{}) {
+		if s.Name == m.Name && s.Pack == m.Pack && pendingRestore(s, m.Slot) == (appspec.Restore{}) {
 			names := slices.Clone(s.HeldFor)
 			for _, secret := range au.Secrets(s.ID) {
 				if edit.IsGuestSecret(secret.Name) {
@@ -394,7 +394,7 @@ func neededSecrets(ctx context.Context, c *client.Client, m backup.Manifest) ([]
 			return slices.Compact(slices.Sorted(slices.Values(names))), nil
 		}
 	}
-	return []string{crdt.UnknownSecrets}, nil
+	return []string{appspec.UnknownSecrets}, nil
 }
 
 // mergeSecrets returns the secrets of a backup without the variables in drop, and then those in more.

@@ -23,7 +23,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/protocol/sitepass"
 	"github.com/formthefog/formation/cmd/internal/protocol/text/progress"
 	"github.com/formthefog/formation/cmd/internal/protocol/text/usererr"
-	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/fogvm/guestwire/sandboxwire"
 	"github.com/formthefog/formation/internal/domain"
@@ -86,7 +86,7 @@ func planProtection(ctx context.Context, c *client.Client, p *Plan) error {
 }
 
 // requireSavedHosts fails if other nodes than the source's hosts could get the data, unless the owner names them.
-func requireSavedHosts(ctx context.Context, c *client.Client, p *Plan, target crdt.Spec) error {
+func requireSavedHosts(ctx context.Context, c *client.Client, p *Plan, target appspec.Spec) error {
 	saved, has := p.savedSpec().Operators, slices.Concat(target.Operators, target.Leaving)
 	// The owner has chosen the hosts of an unfinished restore for this data. An older file may be the instance's own.
 	isChosen := (len(has) > 0 || target.AnyHost) && (!p.Replaces || p.Source.Instance == "" && p.isSameApp())
@@ -103,7 +103,7 @@ func joinHosts(keys []stmt.Key) string { return lists.Join(keys, ",", stmt.Key.S
 
 // requireSameHosts fails if on differs from the hosts of an existing instance, which a restore does not
 // move. Equal ones pass, so that an interrupted command can be repeated.
-func requireSameHosts(ctx context.Context, c *client.Client, i api.Instance, spec crdt.Spec, on client.Hosts) error {
+func requireSameHosts(ctx context.Context, c *client.Client, i api.Instance, spec appspec.Spec, on client.Hosts) error {
 	if on == nil {
 		return nil
 	}
@@ -205,10 +205,10 @@ func (j *restoreJob) addDomainsAndJobs(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	addJobs := func(s *crdt.Spec) {
-		jobs := map[string]crdt.Job{}
+	addJobs := func(s *appspec.Spec) {
+		jobs := map[string]appspec.Job{}
 		maps.Copy(jobs, saved.Jobs)
-		maps.DeleteFunc(jobs, func(_ string, job crdt.Job) bool { return job.FromPack })
+		maps.DeleteFunc(jobs, func(_ string, job appspec.Job) bool { return job.FromPack })
 		maps.Copy(jobs, s.Jobs)
 		s.JobsPaused = s.JobsPaused || saved.JobsPaused
 		jobspec.Replace(s, jobs)
@@ -216,9 +216,9 @@ func (j *restoreJob) addDomainsAndJobs(ctx context.Context) error {
 	addJobs(&after)
 	if err := ship.CheckJobs(ctx, j.Client, before, after, j.inst); err != nil { // the data matters more
 		progress.Warn(ctx, ship.KindJobs, "the backup's jobs do not return: %v", err)
-		addJobs = func(*crdt.Spec) {}
+		addJobs = func(*appspec.Spec) {}
 	}
-	return edit.Spec(ctx, j.Client, j.inst, func(s *crdt.Spec) {
+	return edit.Spec(ctx, j.Client, j.inst, func(s *appspec.Spec) {
 		addJobs(s)
 		if slices.Equal(s.Domains, before.Domains) { // otherwise warnNotReturned names them
 			s.Domains = domains
@@ -239,7 +239,7 @@ func (j *restoreJob) continueSchedule(ctx context.Context) (had bool, _ error) {
 	}
 	switch {
 	case had:
-	case !p.wasScheduled && p.Source.Spec().Backups == (crdt.Backups{}):
+	case !p.wasScheduled && p.Source.Spec().Backups == (appspec.Backups{}):
 		return false, nil
 	case !p.isSameApp():
 		return warnNone("a copy does not get that of " + p.Source.Name)
@@ -280,7 +280,7 @@ func (j *restoreJob) warnNotReturned(ctx context.Context) error {
 	if saved.PublicChain && !spec.PublicChain && p.isSameApp() {
 		progress.Warn(ctx, client.KindSettings, "visitors can no longer verify %s\nhint: to allow that again, see {form verify --help}", p.Name)
 	}
-	if saved.Phase == crdt.PhaseStopped && p.Instance.ID == "" {
+	if saved.Phase == appspec.PhaseStopped && p.Instance.ID == "" {
 		progress.Note(ctx, client.KindRestore, "%s was stopped, but a new instance starts; to stop it afterwards: {form stop %s}", saved.Name, p.Name)
 	}
 	if keys := slices.DeleteFunc(slices.Sorted(maps.Keys(saved.Unknown)), func(k string) bool { return k == sandboxwire.RecordKey }); len(keys) > 0 {

@@ -14,6 +14,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/protocol/text/progress"
 	"github.com/formthefog/formation/cmd/internal/protocol/text/usererr"
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/place/plan"
 )
 
@@ -29,7 +30,7 @@ func (p *Plan) findReplicas(ctx context.Context, c *client.Client, h client.Ref,
 	*p.deleted, replicas = named[0], 1
 	switch at := slices.IndexFunc(records, func(r crdt.Record) bool { return r.Spec.ID == p.deleted.instanceID() }); {
 	case at < 0 || h.Slot >= 0 || records[at].Spec.Replicas <= max(p.deleted.Slot, 1) || p.deleted.Slot < 0:
-	case records[at].Spec.Partition == crdt.PartitionFence: // only one replica runs
+	case records[at].Spec.Partition == appspec.PartitionFence: // only one replica runs
 		replicas = records[at].Spec.Replicas
 	default:
 		p.Slot, replicas = p.deleted.Slot, records[at].Spec.Replicas
@@ -97,8 +98,8 @@ func (p *Plan) listDeleted() []deletedVolumes {
 
 // pinReplicas keeps each replica of a deleted instance on the node with its data. One without volumes waits for a backup,
 // unless the instance had none: that replica has written nothing.
-func (j *restoreJob) pinReplicas(s *crdt.Spec) {
-	if j.plan.deleted == nil || s.Replicas == 1 || s.Partition == crdt.PartitionFence {
+func (j *restoreJob) pinReplicas(s *appspec.Spec) {
+	if j.plan.deleted == nil || s.Replicas == 1 || s.Partition == appspec.PartitionFence {
 		return
 	}
 	for slot := range s.Replicas {
@@ -108,7 +109,7 @@ func (j *restoreJob) pinReplicas(s *crdt.Spec) {
 		}
 	}
 	for _, v := range j.plan.listDeleted() {
-		s.Restores[v.Slot] = crdt.Restore{ID: v.ID, Command: j.entry.Command, On: v.node}
+		s.Restores[v.Slot] = appspec.Restore{ID: v.ID, Command: j.entry.Command, On: v.node}
 	}
 }
 

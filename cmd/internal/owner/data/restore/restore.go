@@ -28,6 +28,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/protocol/text/progress"
 	"github.com/formthefog/formation/cmd/internal/protocol/text/usererr"
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/internal/codes"
@@ -64,7 +65,7 @@ func Run(ctx context.Context, c *client.Client, b *backup.File, to Target) (Resu
 // Apply carries out a plan, once. It succeeds only if the replica has the data on the node
 // that runs it, and its app is ready, held or stopped. After an error, repeat the whole restore.
 func Apply(ctx context.Context, c *client.Client, p *Plan) (done Result, err error) {
-	job := &restoreJob{Client: c, plan: p, inst: p.Instance, entry: crdt.Restore{ID: checkpoints.StampedName("", time.Now()), Command: p.command()}}
+	job := &restoreJob{Client: c, plan: p, inst: p.Instance, entry: appspec.Restore{ID: checkpoints.StampedName("", time.Now()), Command: p.command()}}
 	if p.deleted != nil {
 		job.entry.ID = p.deleted.ID
 	}
@@ -134,7 +135,7 @@ func (j *restoreJob) prepareHost(ctx context.Context) (err error) {
 type restoreJob struct {
 	*client.Client
 	plan    *Plan
-	entry   crdt.Restore
+	entry   appspec.Restore
 	inst    api.Instance // as last read
 	host    api.Replica  // gets the data
 	disk    checkpoints.DiskReturn
@@ -149,7 +150,7 @@ type restoreJob struct {
 
 // command returns Target.Command as it fits into a spec.
 func (p *Plan) command() string {
-	if c := p.target.Command; c != "" && len(c) <= crdt.MaxRestoreCommand && utf8.ValidString(c) {
+	if c := p.target.Command; c != "" && len(c) <= appspec.MaxRestoreCommand && utf8.ValidString(c) {
 		return c
 	}
 	return "the same command"
@@ -175,7 +176,7 @@ func (j *restoreJob) deliverData(ctx context.Context) error {
 	allowDisks, err := j.allowDisks()
 	if err == nil && j.plan.from != nil && !j.plan.Replaces { // the spec names the restore, so the upload starts the VM
 		err = j.sign(ctx, allowDisks)
-		allowDisks = func(*crdt.Spec) {}
+		allowDisks = func(*appspec.Spec) {}
 	}
 	if err == nil && j.plan.deleted == nil {
 		j.isUnconfirmed = true
@@ -204,7 +205,7 @@ func (j *restoreJob) deliverData(ctx context.Context) error {
 			return err
 		}
 	}
-	if err := j.signRelease(signCtx, j.disk.Change != nil, func(s *crdt.Spec) {
+	if err := j.signRelease(signCtx, j.disk.Change != nil, func(s *appspec.Spec) {
 		j.passFloor(s)
 		j.nameRestore(s)
 		if j.disk.Change != nil {
@@ -235,14 +236,14 @@ func (j *restoreJob) deliverData(ctx context.Context) error {
 }
 
 // sign changes the spec. It tries again if another device has just begun a new epoch of the spec.
-func (j *restoreJob) sign(ctx context.Context, mutate func(*crdt.Spec)) error {
+func (j *restoreJob) sign(ctx context.Context, mutate func(*appspec.Spec)) error {
 	return j.signRelease(ctx, false, mutate)
 }
 
 // signRelease is sign for a change that may bring another release; see edit.Edit.GivesUp.
-func (j *restoreJob) signRelease(ctx context.Context, givesUp bool, mutate func(*crdt.Spec)) (err error) {
+func (j *restoreJob) signRelease(ctx context.Context, givesUp bool, mutate func(*appspec.Spec)) (err error) {
 	for range ship.MaxReplans {
-		err = edit.SignNext(ctx, j.Client, j.inst, edit.Edit{Verb: edit.VerbRestore, GivesUp: givesUp, Change: func(s *crdt.Spec) {
+		err = edit.SignNext(ctx, j.Client, j.inst, edit.Edit{Verb: edit.VerbRestore, GivesUp: givesUp, Change: func(s *appspec.Spec) {
 			mutate(s)
 			j.held = s.HeldFor
 			j.waiting = waitingSlots(*s)
@@ -257,7 +258,7 @@ func (j *restoreJob) signRelease(ctx context.Context, givesUp bool, mutate func(
 	return nil
 }
 
-func (j *restoreJob) finishRestore(s *crdt.Spec) {
+func (j *restoreJob) finishRestore(s *appspec.Spec) {
 	if s.Restores[j.plan.Slot].ID == j.entry.ID {
 		delete(s.Restores, j.plan.Slot)
 	}
@@ -268,7 +269,7 @@ func (j *restoreJob) finishRestore(s *crdt.Spec) {
 }
 
 // returnHosts ends the time in which the node with a deleted instance's volumes is its only host.
-func (j *restoreJob) returnHosts(s *crdt.Spec) {
+func (j *restoreJob) returnHosts(s *appspec.Spec) {
 	s.Operators = nil
 	j.plan.hosts.Apply(s)
 }
@@ -277,7 +278,7 @@ func (j *restoreJob) returnHosts(s *crdt.Spec) {
 // if this command is killed.
 func (j *restoreJob) returnHostsEarly(ctx context.Context) error {
 	j.entry.On = j.host.Node
-	return j.sign(ctx, func(s *crdt.Spec) {
+	return j.sign(ctx, func(s *appspec.Spec) {
 		j.nameRestore(s)
 		j.returnHosts(s)
 	})
@@ -341,7 +342,7 @@ func (j *restoreJob) awaitApp(ctx context.Context) error {
 		}
 		isOtherLost := slices.ContainsFunc(i.Replicas, func(o api.Replica) bool { return o.Slot != r.Slot && isLost(i, o.Slot) })
 		switch {
-		case i.Desired.Phase == string(crdt.PhaseStopped) && r.Phase == string(crdt.ClaimStopped), r.Code == codes.Held && r.Generation >= i.Generation:
+		case i.Desired.Phase == string(appspec.PhaseStopped) && r.Phase == string(crdt.ClaimStopped), r.Code == codes.Held && r.Generation >= i.Generation:
 			return true, nil
 		case r.Ready && (i.Status == api.StatusSuccess || appinfo.ServesPrevious(i) && j.disk.Change == nil),
 			(len(j.waiting) > 0 || isOtherLost) && r.Generation >= i.Generation && (r.Ready || r.Code == codes.Checking): // it may need the others to be ready
@@ -390,7 +391,7 @@ func (j *restoreJob) report(ctx context.Context) (done Result, err error) {
 	} else if j.hadData {
 		progress.Note(ctx, client.KindRestore, "the previous volumes are saved as a checkpoint: {form checkpoint ls %s}", i.Name)
 	}
-	if i.Status == api.StatusSuccess && i.Reason != "" && i.Desired.Phase != string(crdt.PhaseStopped) {
+	if i.Status == api.StatusSuccess && i.Reason != "" && i.Desired.Phase != string(appspec.PhaseStopped) {
 		progress.Warn(ctx, client.KindShortage, "%s: %s", i.Name, advice.FromSentence(i.Reason))
 	}
 	j.warnOtherReplicas(ctx)

@@ -21,7 +21,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/protocol/appinfo"
 	"github.com/formthefog/formation/cmd/internal/protocol/text/progress"
 	"github.com/formthefog/formation/cmd/internal/protocol/text/usererr"
-	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/internal/lists"
 	"github.com/formthefog/formation/store"
@@ -35,8 +35,8 @@ type DiskRestoreRequest struct {
 	// Wait waits until a replica is ready, or with All until every replica is.
 	Wait, All bool
 
-	order      func(*crdt.Spec) // see checkpoints.signOrder; nil: the volumes stay
-	isRollback bool             // its plan has checked the uploads
+	order      func(*appspec.Spec) // see checkpoints.signOrder; nil: the volumes stay
+	isRollback bool                // its plan has checked the uploads
 }
 
 // leavesLatestRelease reports whether the restore gives up an undone release. Only the restore of that release's own
@@ -191,7 +191,7 @@ func signDiskRestore(ctx context.Context, c *client.Client, s *store.Store, o Di
 	if o.KeepPack {
 		i.Pack = pack // that of the release that serves
 	}
-	change, handed, volumes := func(*crdt.Spec) {}, false, uint64(0)
+	change, handed, volumes := func(*appspec.Spec) {}, false, uint64(0)
 	if pack != i.Pack {
 		var root *store.Root
 		if root, handed, err = findPack(ctx, c, s, i, back, pack); err != nil {
@@ -211,7 +211,7 @@ func signDiskRestore(ctx context.Context, c *client.Client, s *store.Store, o Di
 		volumes = root.Run.VolumeBytes()
 	}
 	describeDiskRestore(ctx, c, i, disks, disk, pack)
-	err = edit.SignNext(ctx, c, i, edit.Edit{Verb: edit.VerbRestore, GivesUp: o.leavesLatestRelease(pack), Change: func(s *crdt.Spec) {
+	err = edit.SignNext(ctx, c, i, edit.Edit{Verb: edit.VerbRestore, GivesUp: o.leavesLatestRelease(pack), Change: func(s *appspec.Spec) {
 		change(s)
 		s.NameDisk(disk)
 		for _, r := range i.Replicas {

@@ -25,6 +25,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/protocol/text/progress"
 	"github.com/formthefog/formation/cmd/internal/protocol/text/usererr"
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/store"
 )
@@ -43,7 +44,7 @@ type PackRequest struct {
 // rollbackPlan is a rollback that has passed its checks.
 type rollbackPlan struct {
 	step        Step
-	spec        crdt.Spec
+	spec        appspec.Spec
 	disks       client.DiskSurvey
 	checkpoints map[int]client.NodeDisk // by slot, from the end of the step's release
 	hasSecrets  bool
@@ -167,7 +168,7 @@ func ToPack(ctx context.Context, c *client.Client, r PackRequest) (done Reverted
 	if err != nil {
 		return done, err
 	}
-	sign := func(order func(*crdt.Spec)) (err error) {
+	sign := func(order func(*appspec.Spec)) (err error) {
 		done, err = signRollback(ctx, c, r.Instance, p, order)
 		return err
 	}
@@ -195,7 +196,7 @@ func (p rollbackPlan) diskAfterwards() api.DiskTarget {
 }
 
 // signRollback signs the release of a plan. order is nil if the volumes stay.
-func signRollback(ctx context.Context, c *client.Client, i api.Instance, p rollbackPlan, order func(*crdt.Spec)) (done Reverted, err error) {
+func signRollback(ctx context.Context, c *client.Client, i api.Instance, p rollbackPlan, order func(*appspec.Spec)) (done Reverted, err error) {
 	if p.step.IsFallback {
 		e := edit.ConfirmFallback(p.spec)
 		if order != nil {
@@ -225,7 +226,7 @@ func signRollback(ctx context.Context, c *client.Client, i api.Instance, p rollb
 
 // checkFallbackDisks fails if a replica with copies has ended its trial, and has left the disk of the
 // fallback on another node. The other replicas may still have undone the release.
-func checkFallbackDisks(ctx context.Context, c *client.Client, i api.Instance, spec crdt.Spec, disks client.DiskSurvey) error {
+func checkFallbackDisks(ctx context.Context, c *client.Client, i api.Instance, spec appspec.Spec, disks client.DiskSurvey) error {
 	previous, _ := spec.Previous()
 	disk := plan.Incarnation(&previous, previous.Pack)
 	for _, r := range i.Replicas {
@@ -240,7 +241,7 @@ func checkFallbackDisks(ctx context.Context, c *client.Client, i api.Instance, s
 
 // checkpointsBefore returns, by slot, the checkpoint from the end of the release that a spec falls
 // back to. That release has run again since, so it may have later checkpoints.
-func checkpointsBefore(all []client.NodeDisk, spec crdt.Spec) map[int]client.NodeDisk {
+func checkpointsBefore(all []client.NodeDisk, spec appspec.Spec) map[int]client.NodeDisk {
 	if spec.Fallback.Pack == spec.Pack {
 		return nil // such a release makes no checkpoint
 	}
@@ -249,7 +250,7 @@ func checkpointsBefore(all []client.NodeDisk, spec crdt.Spec) map[int]client.Nod
 }
 
 // shipEarlierPack carries out a step whose disks stay, or are empty.
-func shipEarlierPack(ctx context.Context, c *client.Client, i api.Instance, step Step, order func(*crdt.Spec)) (Reverted, error) {
+func shipEarlierPack(ctx context.Context, c *client.Client, i api.Instance, step Step, order func(*appspec.Spec)) (Reverted, error) {
 	id, err := cid.Decode(step.Pack)
 	if err != nil {
 		return Reverted{}, fmt.Errorf("pack %s: %w", step.Pack, err)

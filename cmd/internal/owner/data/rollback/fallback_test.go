@@ -18,10 +18,11 @@ import (
 	"github.com/formthefog/formation/cmd/internal/protocol/sitepass"
 	"github.com/formthefog/formation/cmd/internal/protocol/text/progress"
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/place/plan"
 )
 
-func wantFallback(r *shiptest.Releases, want crdt.Spec) {
+func wantFallback(r *shiptest.Releases, want appspec.Spec) {
 	r.T.Helper()
 	if got, ok := new(r.Spec()).Previous(); !ok || got.ReleaseID() != want.ReleaseID() {
 		r.T.Fatalf("the fallback is %+v, want %+v", r.Spec().Fallback, want)
@@ -156,7 +157,7 @@ func TestNoRollbackSignsNoFallback(t *testing.T) {
 func TestRollbackWithARestartStartsNoTrial(t *testing.T) {
 	r := shiptest.NewReleases(t)
 	broken := r.ShipBroken()
-	must(t, edit.SignNext(t.Context(), r.Client, r.Instance(), edit.ConfirmFallback(broken).WithOrder(func(*crdt.Spec) {})))
+	must(t, edit.SignNext(t.Context(), r.Client, r.Instance(), edit.ConfirmFallback(broken).WithOrder(func(*appspec.Spec) {})))
 	if s := r.Spec(); s.Restart <= broken.Restart || s.Fallback.From != 0 {
 		t.Errorf("want a restart without a fallback: %+v", s)
 	}
@@ -245,8 +246,8 @@ func TestAPlanAfterAnUndoneReleaseNamesWhatItKeepsOfThatRelease(t *testing.T) {
 }
 
 func TestARollbackReplacesADiskOnlyWhereTheReleaseStillRuns(t *testing.T) {
-	previous := crdt.Spec{Pack: "bafyreiga2o5b2veasi7upx4pb7ilozfu3vchetin6gqavqbi3ea64jpaum"}
-	latest := crdt.Spec{Pack: "new", Disk: "new"}
+	previous := appspec.Spec{Pack: "bafyreiga2o5b2veasi7upx4pb7ilozfu3vchetin6gqavqbi3ea64jpaum"}
+	latest := appspec.Spec{Pack: "new", Disk: "new"}
 	if err := latest.SetFallback(&previous, nil, time.Minute); err != nil {
 		t.Fatal(err)
 	}

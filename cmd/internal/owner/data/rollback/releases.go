@@ -15,7 +15,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/protocol/appinfo"
 	"github.com/formthefog/formation/cmd/internal/protocol/release"
 	"github.com/formthefog/formation/cmd/internal/protocol/text/usererr"
-	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/store"
 )
 
@@ -46,7 +46,7 @@ type Step struct {
 	undoesCommit bool
 }
 
-func listRollbackSteps(ctx context.Context, c *client.Client, i api.Instance, spec crdt.Spec, disks []client.NodeDisk) (steps []Step, err error) {
+func listRollbackSteps(ctx context.Context, c *client.Client, i api.Instance, spec appspec.Spec, disks []client.NodeDisk) (steps []Step, err error) {
 	add := func(s Step, checkpoints map[int]client.NodeDisk) {
 		s.Back, s.VolumesAt = len(steps)+1, oldestCheckpointTime(i, checkpoints)
 		s.HasVolumes = s.VolumesAt != nil
@@ -107,7 +107,7 @@ func readOwnHistory(ctx context.Context, c *client.Client, i api.Instance) (rele
 
 // listReleasesOnDisk describes the disk in use once for each earlier pack with other files that has served on it, newest
 // first.
-func listReleasesOnDisk(ctx context.Context, c *client.Client, s *store.Store, h release.History, inUse crdt.Spec) (out []client.NodeDisk) {
+func listReleasesOnDisk(ctx context.Context, c *client.Client, s *store.Store, h release.History, inUse appspec.Spec) (out []client.NodeDisk) {
 	later, name := inUse.Pack, release.DiskOf(inUse)
 	for at := len(h) - 2; at >= h.First(); at-- {
 		pack := h[at].Spec.Pack

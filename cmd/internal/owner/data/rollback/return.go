@@ -31,6 +31,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/protocol/text/progress"
 	"github.com/formthefog/formation/cmd/internal/protocol/text/usererr"
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/names"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/internal/codes"
@@ -93,7 +94,7 @@ func ToRelease(ctx context.Context, c *client.Client, r ReleaseRequest) (signed 
 			return err
 		}
 		if r.Volumes {
-			err = checkpoints.ReturnWithData(ctx, c, i, p.checkpoints, api.DiskTarget{Name: p.diskName, Pack: p.Pack}, func(order func(*crdt.Spec)) error { return sign(p.edit.WithOrder(order)) })
+			err = checkpoints.ReturnWithData(ctx, c, i, p.checkpoints, api.DiskTarget{Name: p.diskName, Pack: p.Pack}, func(order func(*appspec.Spec)) error { return sign(p.edit.WithOrder(order)) })
 		} else {
 			err = sign(p.edit)
 		}
@@ -212,7 +213,7 @@ func planReturnToFallback(ctx context.Context, c *client.Client, p *ReleasePlan,
 	return cmp.Or(checkFallbackDisks(ctx, c, st.Instance, st.Spec, disks), edit.CheckGiveUp(ctx, c, st, p.edit))
 }
 
-func listReturnChanges(c *client.Client, p *ReleasePlan, st *edit.State, to crdt.Spec, secrets []crdt.Secret) {
+func listReturnChanges(c *client.Client, p *ReleasePlan, st *edit.State, to appspec.Spec, secrets []crdt.Secret) {
 	p.Changes = append(p.Changes, edit.DescribeChanges(c, st.Spec, to)...)
 	for _, change := range edit.DescribeSecretChanges(c, release.ChangedSecrets(st.Secrets, secrets), secrets) {
 		overridesBundle := func(s crdt.Secret) bool {
@@ -266,11 +267,11 @@ func planReturnToRecord(ctx context.Context, c *client.Client, s *store.Store, p
 	if len(secrets) > 0 && slices.ContainsFunc(st.History[at+1:], func(r crdt.Record) bool { return r.Verb == "" }) {
 		progress.Warn(ctx, client.KindSecrets, "an older form has changed %s since release %d, and did not record the secrets that it replaced; those keep their present values", i.Name, p.Release)
 	}
-	next.Fallback = crdt.Fallback{}
+	next.Fallback = appspec.Fallback{}
 	p.LeftVolumes = listLeftVolumes(ctx, c, s, i, root)
 	listReturnChanges(c, p, st, next, secrets)
 	p.edit = edit.Edit{
-		Verb: edit.VerbRollback, Change: func(s *crdt.Spec) { *s = next }, ReturnsSecrets: func() []crdt.Secret { return secrets },
+		Verb: edit.VerbRollback, Change: func(s *appspec.Spec) { *s = next }, ReturnsSecrets: func() []crdt.Secret { return secrets },
 		Restarts: len(release.ChangedSecrets(st.FormerSecrets, secrets)) > 0,
 		Check: func(now *edit.State) error {
 			if api.Revision(now.Spec, now.Secrets) != api.Revision(st.Spec, st.Secrets) {
@@ -296,7 +297,7 @@ func joinProofs(earlier, present []string) []string {
 }
 
 // checkReturnFits refuses a release that the instance cannot run as a whole now.
-func checkReturnFits(st *edit.State, r crdt.Record, trusted, next crdt.Spec) error {
+func checkReturnFits(st *edit.State, r crdt.Record, trusted, next appspec.Spec) error {
 	refuse := func(why string) *usererr.Error {
 		return usererr.Errorf(api.ExitFailed, "%s cannot return to release %d, because %s; nothing was changed", next.Name, r.Number, why)
 	}
@@ -305,7 +306,7 @@ func checkReturnFits(st *edit.State, r crdt.Record, trusted, next crdt.Spec) err
 		return refuse("that is its latest release, which has not become ready").Hint("to keep the release that serves: {form rollback %s}", next.Name)
 	case next.Partition != trusted.Partition && next.Partition != st.Spec.Partition:
 		return refuse("its pack has a partition contract that the owner did not sign").Hint("if you trust the pack: {form update %s %s}", next.Name, next.Pack)
-	case st.Spec.Partition == crdt.PartitionFence && next.Partition != crdt.PartitionFence && next.Replicas > 1 && appinfo.HasData(st.Instance):
+	case st.Spec.Partition == appspec.PartitionFence && next.Partition != appspec.PartitionFence && next.Replicas > 1 && appinfo.HasData(st.Instance):
 		return refuse("all its replicas would then run, each with its own data").Hint("first run: {form scale %s 1}", next.Name)
 	case next.Env[names.ServicesVariable] != st.Serving.Spec.Env[names.ServicesVariable]:
 		return refuse("its VM ran other services then").Hint("check out the earlier compose file, and run {form up}, which moves the services")
@@ -342,7 +343,7 @@ func findReleasePack(ctx context.Context, c *client.Client, s *store.Store, p *R
 
 // chooseReturnDisk gives next the disk of its release if the replicas' nodes still have that disk. Otherwise it
 // chooses as a ship does.
-func chooseReturnDisk(ctx context.Context, c *client.Client, s *store.Store, p *ReleasePlan, st *edit.State, next *crdt.Spec, root *store.Root, disks client.DiskSurvey) error {
+func chooseReturnDisk(ctx context.Context, c *client.Client, s *store.Store, p *ReleasePlan, st *edit.State, next *appspec.Spec, root *store.Root, disks client.DiskSurvey) error {
 	i, present, name := st.Instance, st.Serving.OrLatest(st.Spec), release.DiskOf(*next)
 	files, err := packs.Compare(ctx, c, s, present.Pack, cid.MustParse(p.Pack), root)
 	if err != nil {

@@ -20,6 +20,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/protocol/api"
 	"github.com/formthefog/formation/cmd/internal/protocol/release"
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/internal/testing/testtier"
 )
@@ -113,7 +114,7 @@ func TestTheMostAndLargestSecretsReturn(t *testing.T) {
 	r := shiptest.NewReleases(t)
 	for _, letter := range []byte("ab") {
 		var secrets []edit.Secret
-		for n := range crdt.MaxSecrets - 1 {
+		for n := range appspec.MaxSecrets - 1 {
 			secrets = append(secrets, edit.Secret{Name: fmt.Sprint("S", n), Value: bytes.Repeat([]byte{letter}, crdt.MaxSecretValue)})
 		}
 		r.Ship("one", ship.Request{Secrets: secrets})
@@ -121,7 +122,7 @@ func TestTheMostAndLargestSecretsReturn(t *testing.T) {
 	returnTo(r, 0)
 	opened, err := edit.OpenSecrets(r.Client, r.State.View().Secrets(r.First.ID))
 	must(t, err)
-	for _, s := range opened[1:crdt.MaxSecrets] {
+	for _, s := range opened[1:appspec.MaxSecrets] {
 		if string(s.Value) != strings.Repeat("a", crdt.MaxSecretValue) {
 			t.Fatalf("%s has not returned", s.Name)
 		}
@@ -175,7 +176,7 @@ func TestADeletionRecordsTheReleaseThatServedUntilItIsErased(t *testing.T) {
 func TestOnlyANamedReleaseMakesAPrivatePortPublicAgain(t *testing.T) {
 	r := shiptest.NewReleases(t)
 	for _, port := range []string{"80/tcp public", "80/tcp"} {
-		must(t, edit.SignNext(t.Context(), r.Client, r.Instance(), edit.Edit{Verb: edit.VerbShip, Change: func(s *crdt.Spec) { s.Expose = []string{port} }}))
+		must(t, edit.SignNext(t.Context(), r.Client, r.Instance(), edit.Edit{Verb: edit.VerbShip, Change: func(s *appspec.Spec) { s.Expose = []string{port} }}))
 	}
 	if _, err := PlanToRelease(t.Context(), r.Client, ReleaseRequest{Instance: r.Instance()}); err == nil || !strings.Contains(err.Error(), "private now") {
 		t.Errorf("want a refusal: %v", err)
@@ -215,7 +216,7 @@ func TestARotatedComposeVariableOutlastsRollbacksAndOldFiles(t *testing.T) {
 func TestOneSecretTooManyDoesNotAdviseDeletingInstances(t *testing.T) {
 	r := shiptest.NewReleases(t)
 	var all []edit.Secret
-	for n := range crdt.MaxSecrets {
+	for n := range appspec.MaxSecrets {
 		all = append(all, edit.Secret{Name: fmt.Sprint("key", n), Value: []byte("x")})
 	}
 	r.Ship("one", ship.Request{Secrets: all[1:]}) // it adds one

@@ -15,6 +15,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/protocol/text/progress"
 	"github.com/formthefog/formation/cmd/internal/protocol/text/usererr"
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/stmt"
 )
 
@@ -73,7 +74,7 @@ func checkScopes(ctx context.Context, c *client.Client, au *crdt.Author, d crdt.
 	old, _ := client.FindDevice(au, d.Key)
 	for _, word := range d.May.Words() {
 		verb, app, named := strings.Cut(word, ":")
-		if !named || slices.Contains(old.May.Words(), word) || slices.ContainsFunc(au.Instances(), func(s crdt.Spec) bool { return s.Name == app }) {
+		if !named || slices.Contains(old.May.Words(), word) || slices.ContainsFunc(au.Instances(), func(s appspec.Spec) bool { return s.Name == app }) {
 			continue
 		}
 		i, _, err := c.Find(ctx, client.Ref{Text: app, Name: app, Slot: -1})
@@ -111,7 +112,7 @@ func signDevice(ctx context.Context, c *client.Client, au *crdt.Author, d crdt.D
 		switch {
 		case errors.Is(err, crdt.ErrNotFound):
 			return nil, usererr.Errorf(api.ExitNotFound, "%w", err).Hint("to list your devices: {form key device ls}")
-		case errors.Is(err, crdt.ErrInvalid):
+		case errors.Is(err, stmt.ErrInvalid):
 			return nil, usererr.Errorf(api.ExitUsage, "%w", err)
 		case errors.Is(err, crdt.ErrQuota):
 			return nil, usererr.Errorf(api.ExitUsage, "%w", err).Hint("remove a device that you no longer use: {form key device ls}, {form key device rm}")
@@ -200,7 +201,7 @@ func Delegate(ctx context.Context, c *client.Client, i api.Instance, key stmt.Ke
 		}
 		return delegateByScope(ctx, c, au, d, i.Name, allow)
 	}
-	return edit.Spec(ctx, c, i, func(s *crdt.Spec) {
+	return edit.Spec(ctx, c, i, func(s *appspec.Spec) {
 		s.Delegates = slices.DeleteFunc(s.Delegates, func(k stmt.Key) bool { return k == key })
 		if allow {
 			s.Delegates = append(s.Delegates, key)

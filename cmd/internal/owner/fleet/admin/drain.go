@@ -16,6 +16,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/protocol/text/progress"
 	"github.com/formthefog/formation/cmd/internal/protocol/text/usererr"
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/internal/codes"
@@ -72,13 +73,13 @@ type remainingReplica struct {
 	copied    bool
 	lacksRoom bool // on all its standbys
 	replica   api.Replica
-	hosts     []stmt.Key // this node, and those with other slots of the instance
-	named     crdt.Spec  // has what decides about the instance's named hosts
+	hosts     []stmt.Key   // this node, and those with other slots of the instance
+	named     appspec.Spec // has what decides about the instance's named hosts
 }
 
 // needsItsNode reports whether a replica runs, or has only stopped so that another node can take its data over.
 func needsItsNode(i api.Instance, r api.Replica) bool {
-	isMoving := r.Code == codes.Moving && i.Desired.Phase != string(crdt.PhaseStopped)
+	isMoving := r.Code == codes.Moving && i.Desired.Phase != string(appspec.PhaseStopped)
 	return isMoving || r.Phase != string(crdt.ClaimStopped) && r.Phase != string(crdt.ClaimFailed)
 }
 
@@ -99,7 +100,7 @@ func replicasOn(ctx context.Context, c *client.Client, node stmt.Key, idle bool)
 				}
 			}
 			if r.Node == node && (needsItsNode(i, r) || idle) {
-				named := crdt.Spec{ID: i.ID, Owner: i.Owner, Operators: i.Spec.Operators, Labels: i.Spec.Labels}
+				named := appspec.Spec{ID: i.ID, Owner: i.Owner, Operators: i.Spec.Operators, Labels: i.Spec.Labels}
 				p, _ := i.ProtectionOf(r.Slot)
 				out = append(out, remainingReplica{i.Name, appinfo.KeepsData(i, r) && !i.HasCopies(), i.HasCopies(), p.LacksRoom, r, hosts, named})
 			}

@@ -10,6 +10,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/owner/conn/client/clienttest"
 	"github.com/formthefog/formation/cmd/internal/protocol/api"
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/internal/codes"
@@ -41,10 +42,10 @@ func TestDrainSaysWhyAReplicaStays(t *testing.T) {
 func TestADrainWaitsForAReplicaThatHasStoppedToMove(t *testing.T) {
 	t.Parallel()
 	for _, tt := range []struct {
-		desired crdt.Phase
+		desired appspec.Phase
 		code    codes.Code
 		waits   bool
-	}{{crdt.PhaseRunning, codes.Moving, true}, {crdt.PhaseRunning, codes.SwitchedOff, false}, {crdt.PhaseStopped, codes.Moving, false}} {
+	}{{appspec.PhaseRunning, codes.Moving, true}, {appspec.PhaseRunning, codes.SwitchedOff, false}, {appspec.PhaseStopped, codes.Moving, false}} {
 		var i api.Instance
 		i.Desired.Phase = string(tt.desired)
 		if got := needsItsNode(i, api.Replica{Phase: string(crdt.ClaimStopped), Code: tt.code}); got != tt.waits {

@@ -251,7 +251,7 @@ func ConfirmOperator(ctx context.Context, c *client.Client, name string, remove 
 		raws, err = au.SetDevice(crdt.Device{Key: n.Key, Node: true})
 	}
 	switch {
-	case errors.Is(err, crdt.ErrInvalid):
+	case errors.Is(err, stmt.ErrInvalid):
 		return node, operator, usererr.Errorf(api.ExitUsage, "%w", err)
 	case errors.Is(err, crdt.ErrQuota):
 		return node, operator, usererr.Errorf(api.ExitNotAllowed, "%w", err).Hint("withdraw the confirmation of a node that is gone, with {form node operator --remove}")

@@ -14,6 +14,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/protocol/text/progress"
 	"github.com/formthefog/formation/cmd/internal/protocol/text/usererr"
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/place"
 	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/crdt/stmt"
@@ -45,7 +46,7 @@ func Vouch(ctx context.Context, c *client.Client, r VouchRequest) (api.Vouch, er
 		return api.Vouch{}, err
 	}
 	raw, err := crdt.SignVouch(key, network, v)
-	if errors.Is(err, crdt.ErrInvalid) {
+	if errors.Is(err, stmt.ErrInvalid) {
 		return api.Vouch{}, usererr.Errorf(api.ExitUsage, "%w", err)
 	} else if err == nil {
 		_, err = c.API().Submit(ctx, [][]byte{raw})
@@ -54,13 +55,13 @@ func Vouch(ctx context.Context, c *client.Client, r VouchRequest) (api.Vouch, er
 }
 
 // draftVouch checks a request, and returns the vouch that the key me would sign.
-func draftVouch(ctx context.Context, c *client.Client, me stmt.Key, r VouchRequest) (crdt.Vouch, error) {
+func draftVouch(ctx context.Context, c *client.Client, me stmt.Key, r VouchRequest) (appspec.Vouch, error) {
 	if cmp.Or(c.Config().ActsFor, me) != me {
-		return crdt.Vouch{}, usererr.Errorf(api.ExitNotAllowed, "a limited key cannot vouch").Hint(client.UseOwnersKey)
+		return appspec.Vouch{}, usererr.Errorf(api.ExitNotAllowed, "a limited key cannot vouch").Hint(client.UseOwnersKey)
 	}
 	had, err := hosting.VouchesBy(ctx, c, me)
 	if err != nil {
-		return crdt.Vouch{}, err
+		return appspec.Vouch{}, err
 	}
 	n, err := c.FindNode(ctx, r.Node)
 	if gone, notKey := stmt.ParseKey(r.Node); err != nil && r.Undo && notKey == nil {
@@ -69,23 +70,23 @@ func draftVouch(ctx context.Context, c *client.Client, me stmt.Key, r VouchReque
 		n, err = matchVouchedNode(had, r.Node)
 	}
 	if err != nil {
-		return crdt.Vouch{}, err
+		return appspec.Vouch{}, err
 	}
 	old, exists := had.For(n.Key)
-	v := crdt.Vouch{
+	v := appspec.Vouch{
 		Node: n.Key, CPUs: cmp.Or(r.CPUs, n.CPUs), Memory: cmp.Or(r.Memory, n.Memory), Seq: old.Seq + 1,
 		Region: *cmp.Or(r.Region, &n.Region), Domain: *cmp.Or(r.Domain, new(n.Labels[place.DomainLabel])),
 	}
 	switch {
 	case r.Undo && (!exists || old.Withdrawn):
-		return crdt.Vouch{}, usererr.Errorf(api.ExitNotFound, "you do not vouch for %s", c.NodeName(ctx, n.Key)).Hint("to list your vouches: {form node vouch}")
+		return appspec.Vouch{}, usererr.Errorf(api.ExitNotFound, "you do not vouch for %s", c.NodeName(ctx, n.Key)).Hint("to list your vouches: {form node vouch}")
 	case r.Undo:
-		v = crdt.Vouch{Node: n.Key, Withdrawn: true, Seq: v.Seq}
+		v = appspec.Vouch{Node: n.Key, Withdrawn: true, Seq: v.Seq}
 		if v.Had, err = findStranded(ctx, c, me, n.Key); err != nil {
-			return crdt.Vouch{}, err
+			return appspec.Vouch{}, err
 		}
 	case !exists && len(had.List) >= crdt.MaxVouches:
-		return crdt.Vouch{}, usererr.Errorf(api.ExitFailed, "this key has vouched for %d nodes, which is the limit", crdt.MaxVouches).Hint("vouch with a second key, and name both with --on")
+		return appspec.Vouch{}, usererr.Errorf(api.ExitFailed, "this key has vouched for %d nodes, which is the limit", crdt.MaxVouches).Hint("vouch with a second key, and name both with --on")
 	}
 	return v, nil
 }
@@ -178,7 +179,7 @@ func (p WithdrawalPlan) report(ctx context.Context, node string) {
 }
 
 // matchVouchedNode finds a node that has left the swarm by the end of its peer ID.
-func matchVouchedNode(vouches crdt.Vouches, word string) (api.Node, error) {
+func matchVouchedNode(vouches appspec.Vouches, word string) (api.Node, error) {
 	var nodes []api.Node
 	for _, v := range vouches.List {
 		if !v.Withdrawn {
@@ -193,13 +194,13 @@ func matchVouchedNode(vouches crdt.Vouches, word string) (api.Node, error) {
 }
 
 // findStranded returns the instances whose data a node has only because of a key's vouch.
-func findStranded(ctx context.Context, c *client.Client, by, node stmt.Key) (had []crdt.DocID, err error) {
+func findStranded(ctx context.Context, c *client.Client, by, node stmt.Key) (had []appspec.DocID, err error) {
 	all, err := c.API().Instances(ctx, nil)
 	for _, i := range all {
 		if !slices.Contains(i.Spec.Operators, by) || slices.Contains(i.Spec.Operators, node) || !slices.ContainsFunc(i.Replicas, func(r api.Replica) bool { return r.Node == node }) {
 			continue
 		}
-		if id, err := crdt.ParseDocID(i.ID); err == nil && (i.HasCopies() || plan.KeepsData(i.Spec.Labels, i.Spec.Env) || slices.ContainsFunc(i.Replicas, appinfo.HasWrittenData)) {
+		if id, err := appspec.ParseDocID(i.ID); err == nil && (i.HasCopies() || plan.KeepsData(i.Spec.Labels, i.Spec.Env) || slices.ContainsFunc(i.Replicas, appinfo.HasWrittenData)) {
 			had = append(had, id)
 		}
 	}

@@ -12,6 +12,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/protocol/api"
 	"github.com/formthefog/formation/cmd/internal/protocol/text/progress"
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/stmt"
 )
 
@@ -20,7 +21,7 @@ func TestTheEndOfItsIDWithdrawsTheVouchForANodeThatHasLeft(t *testing.T) {
 	c := clienttest.NewNode(t).Dial()
 	for seed, prefix := range []string{"", "…"} {
 		gone := stmt.KeyOf(clienttest.Key(byte(20 + seed)))
-		raw, err := crdt.SignVouch(clienttest.OwnerKey, clienttest.Network, crdt.Vouch{Node: gone, CPUs: 1, Memory: 1 << 30, Seq: 1})
+		raw, err := crdt.SignVouch(clienttest.OwnerKey, clienttest.Network, appspec.Vouch{Node: gone, CPUs: 1, Memory: 1 << 30, Seq: 1})
 		must(t, err)
 		_, err = c.API().Submit(t.Context(), [][]byte{raw})
 		must(t, err)
@@ -58,9 +59,9 @@ func TestThePlanOfAWithdrawalNamesTheInstancesThatLoseTheNode(t *testing.T) {
 				must(t, err)
 			}
 			i := p.Instance(p.Client, p.ID)
-			must(t, edit.Spec(t.Context(), p.Client, i, func(s *crdt.Spec) { s.Operators = []stmt.Key{me, stmt.KeyOf(friend)} }))
+			must(t, edit.Spec(t.Context(), p.Client, i, func(s *appspec.Spec) { s.Operators = []stmt.Key{me, stmt.KeyOf(friend)} }))
 			if tt.friendVouches {
-				raw, err := crdt.SignVouch(friend, clienttest.Network, crdt.Vouch{Node: p.B.Key, CPUs: 1, Memory: 1 << 30, Seq: 1})
+				raw, err := crdt.SignVouch(friend, clienttest.Network, appspec.Vouch{Node: p.B.Key, CPUs: 1, Memory: 1 << 30, Seq: 1})
 				must(t, err)
 				_, err = p.State.Submit(t.Context(), raw)
 				must(t, err)

@@ -8,6 +8,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/protocol/api"
 	"github.com/formthefog/formation/cmd/internal/protocol/text/advice"
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/stmt"
 )
 
@@ -53,7 +54,7 @@ func newCommands(list []api.Instance, keyless bool) commands {
 func (c commands) remedies(i api.Instance, find func(api.Instance) []advice.Text) []Remedy {
 	byName := stmt.IsLabel(i.Name) && c.uses[i.Name] <= 1
 	if !byName {
-		if _, err := crdt.ParseDocID(i.ID); err != nil {
+		if _, err := appspec.ParseDocID(i.ID); err != nil {
 			return []Remedy{}
 		}
 		i.Name = i.ID

@@ -12,6 +12,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/owner/fleet/overview"
 	"github.com/formthefog/formation/cmd/internal/owner/fleet/overview/overviewtest"
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/internal/testing/testtier"
 )
 
@@ -98,7 +99,7 @@ func TestThousandNodesAndApps(t *testing.T) {
 		shows  func(overview.Swarm) bool
 	}{
 		{"a crash", func() { swarm.CrashApp(7, "it exited with code 1") }, func(s overview.Swarm) bool { return s.Apps[7].Status == "FAILURE" }},
-		{"a scale", func() { swarm.ChangeApp(8, func(s *crdt.Spec) { s.Replicas = 2 }) }, func(s overview.Swarm) bool { return s.Apps[8].Wanted == 2 }},
+		{"a scale", func() { swarm.ChangeApp(8, func(s *appspec.Spec) { s.Replicas = 2 }) }, func(s overview.Swarm) bool { return s.Apps[8].Wanted == 2 }},
 		{"a drain of an idle node", func() { swarm.ChangeNode(idle, func(n *crdt.Node) { n.Draining = true }) }, func(s overview.Swarm) bool { return s.Nodes[idle].Draining }},
 		{"the death of an idle node", func() { swarm.KillNode(idle) }, func(s overview.Swarm) bool { return s.Nodes[idle].Live == "dead" }},
 		{"the death of a busy node", func() { swarm.KillNode(victim) }, func(s overview.Swarm) bool { return s.Apps[9].Status == "PENDING" && s.Nodes[victim].Live == "dead" }},
@@ -115,7 +116,7 @@ func TestThousandNodesAndApps(t *testing.T) {
 		t.Logf("%s arrives after %v", step.name, time.Since(began).Round(time.Millisecond))
 	}
 
-	swarm.ChangeApp(10, func(s *crdt.Spec) { s.Replicas = 3 })
+	swarm.ChangeApp(10, func(s *appspec.Spec) { s.Replicas = 3 })
 	for next(t, pictures).Apps[10].Wanted != 3 { // this picture has all earlier changes too
 	}
 	before, began := swarm.Statuses(), time.Now()

@@ -17,6 +17,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/protocol/text/progress"
 	"github.com/formthefog/formation/cmd/internal/protocol/text/usererr"
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/internal/codes"
@@ -144,7 +145,7 @@ func (w *weigher) add(i api.Instance, eligible []api.Node) {
 	case len(w.losses) > losses || w.isDead:
 	case slices.Contains(i.Spec.Voters, w.node.Key) && 2*len(voters) <= len(i.Spec.Voters):
 		w.lose(advice.Textf("first give it other voters: {form update %s --voters NODE,…}", i.Name), "%s would stop, because too few of its voters would be left", i.Name)
-	case i.Spec.Replicate == crdt.ReplicateStrict && len(eligible) < 2:
+	case i.Spec.Replicate == appspec.ReplicateStrict && len(eligible) < 2:
 		w.lose(advice.Textf("or let it go on with one copy: {form update %s --replicate sync}", i.Name), "%s would confirm no write, because its mode is strict, and one node would be left", i.Name)
 	case w.hasOnlyPack(i) && len(eligible) == 0:
 		w.lose(w.adviseOnRoom(i, eligible), "no other node has the pack of %s, or may run it", i.Name)

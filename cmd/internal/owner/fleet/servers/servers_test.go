@@ -14,6 +14,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/protocol/api"
 	"github.com/formthefog/formation/cmd/internal/protocol/config"
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/crdt/stmt"
 )
@@ -206,7 +207,7 @@ func TestWhatARemovalWouldLose(t *testing.T) {
 		"a standby":             {app(copied(there, here)), other, false, ""},
 		"the last standby":      {app(copied(there, here), func(i *api.Instance) { i.Protection[0].HolderAbsent = true }), nil, false, "loses this node has the last copy"},
 		"just handed over":      {app(copied(there, here), func(i *api.Instance) { i.Protection[0].HolderAbsent, i.Protection[0].Successor = true, there }), other, false, "moves app/0"},
-		"strict":                {app(copied(there, here), func(i *api.Instance) { i.Spec.Replicate = crdt.ReplicateStrict }), other, false, "loses app would confirm no write"},
+		"strict":                {app(copied(there, here), func(i *api.Instance) { i.Spec.Replicate = appspec.ReplicateStrict }), other, false, "loses app would confirm no write"},
 		"a voter":               {app(func(i *api.Instance) { i.Spec.Voters = []stmt.Key{here} }), other, false, "moves app/0loses app would stop"},
 		"dead, with a copy":     {app(copied(here, there)), other, true, "takes app/0"},
 		"dead, without":         {app(copied(here)), other, true, "loses no node that answers has a copy"},

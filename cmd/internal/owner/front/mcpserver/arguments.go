@@ -15,13 +15,13 @@ import (
 
 	"github.com/formthefog/formation/cmd/internal/protocol/api"
 	"github.com/formthefog/formation/cmd/internal/protocol/text/usererr"
-	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 )
 
 // ranges has the lowest and the highest value of each number in an input.
 var ranges = map[string][2]float64{
 	"timeout_seconds": {1, 3600}, "answer_within_seconds": {1, 3600}, "since_seconds": {1, 366 * 86400}, "history_seconds": {60, 86400},
-	"limit": {1, maxItems}, "skip": {0, 100_000}, "replicas": {1, crdt.MaxReplicas}, "back": {1, 100}, "cpus": {1, 1024},
+	"limit": {1, maxItems}, "skip": {0, 100_000}, "replicas": {1, appspec.MaxReplicas}, "back": {1, 100}, "cpus": {1, 1024},
 }
 
 func schemaOf[In any]() *jsonschema.Schema {

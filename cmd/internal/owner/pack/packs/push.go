@@ -16,14 +16,14 @@ import (
 	"github.com/formthefog/formation/cmd/internal/protocol/packproof"
 	"github.com/formthefog/formation/cmd/internal/protocol/text/phrase"
 	"github.com/formthefog/formation/cmd/internal/protocol/text/progress"
-	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/store"
 )
 
 // PushFor makes one node fetch the pack of s from this process; see [hosting.ListKeepers]. For a new instance, s.ID
 // is the one that it will get, or "" if that is unknown.
-func PushFor(ctx context.Context, c *client.Client, id cid.Cid, s crdt.Spec) (err error) {
+func PushFor(ctx context.Context, c *client.Client, id cid.Cid, s appspec.Spec) (err error) {
 	if s.Owner, err = c.Owner(); err != nil {
 		return err
 	}
@@ -106,7 +106,7 @@ func WarnNoHost(ctx context.Context, c *client.Client) {
 	switch {
 	case err != nil:
 		progress.Warn(ctx, client.KindSend, "could not check whether a node accepts the instances of members: %v", err)
-	case len(hosting.AcceptingNodes(nodes, crdt.Spec{}, stmt.Key{})) == 0:
+	case len(hosting.AcceptingNodes(nodes, appspec.Spec{}, stmt.Key{})) == 0:
 		progress.Warn(ctx, client.KindSend, "no node accepts the instances of members yet, so this owner cannot ship; on a node that should run them, %s, then run: %s",
 			hosting.AcceptMembers, hosting.RestartFormd)
 	}

@@ -12,6 +12,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/protocol/text/progress"
 	"github.com/formthefog/formation/cmd/internal/protocol/text/usererr"
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/reach"
 	"github.com/formthefog/formation/fogvm/confidential/custody"
 )
@@ -64,7 +65,7 @@ func collectChain(ctx context.Context, c *client.Client, i api.Instance) (*chain
 	if err != nil {
 		return nil, err
 	}
-	id, err := crdt.ParseDocID(i.ID)
+	id, err := appspec.ParseDocID(i.ID)
 	if err != nil || self.Network.NetworkID() != network {
 		return nil, usererr.Errorf(api.ExitNotAllowed, "the peer's answers do not fit network %s", network.Short()).Hint("do not trust this peer; choose another with --peer")
 	}
@@ -147,7 +148,7 @@ func (v Verifier) Publish(ctx context.Context, target string, public bool) (isCo
 	if _, hasSite := reach.SitePort(&spec); public && !hasSite && len(reach.DomainPorts(&spec)) == 0 {
 		return false, usererr.Errorf(api.ExitUsage, "%s has no public site that could serve its chain", i.Name).Hint("write it to a file instead: {form verify %s --export %[1]s.chain}", i.Name)
 	}
-	raws, err := au.Set(i.ID, func(s *crdt.Spec) { s.PublicChain = public })
+	raws, err := au.Set(i.ID, func(s *appspec.Spec) { s.PublicChain = public })
 	if err != nil {
 		return false, client.ExplainSignError("sign the change of "+i.Name, i.Name, err)
 	}

@@ -15,7 +15,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/owner/conn/client"
 	"github.com/formthefog/formation/cmd/internal/protocol/api"
 	"github.com/formthefog/formation/cmd/internal/protocol/chain"
-	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/fogvm/confidential/chainfile"
 	"github.com/formthefog/formation/fogvm/confidential/custody/custodytest"
 	"github.com/formthefog/formation/fogvm/guest/site"
@@ -71,7 +71,7 @@ func hasLink(r *chain.Report, kind chain.Kind, verdict chain.Verdict, text strin
 func TestAVisitorTiesItsConnectionToTheEvidence(t *testing.T) {
 	w := custodytest.New(t, run.ConfidentialLocked)
 	w.SetSecret("PASSWORD", "hidden", false)
-	w.Change(func(s *crdt.Spec) { s.PublicChain = true })
+	w.Change(func(s *appspec.Spec) { s.PublicChain = true })
 	honest := serveGuest(w)
 	// Port 443 leads to the given address, and every other port to the guest.
 	visit := func(address string, trust *tls.Config) (Result, error) {

@@ -12,6 +12,7 @@ import (
 	"github.com/compose-spec/compose-go/v2/types"
 
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/fogvm/build/image"
 	"github.com/formthefog/formation/internal/lists"
 	"github.com/formthefog/formation/store/formfile"
@@ -21,7 +22,7 @@ import (
 const (
 	secretsDir = "/run/secrets"
 	// maxSecretFiles leaves room among an instance's secrets for its variables.
-	maxSecretFiles = crdt.MaxSecrets / 2
+	maxSecretFiles = appspec.MaxSecrets / 2
 )
 
 func isWithin(name string, dirs ...string) bool {
@@ -261,7 +262,7 @@ func (t *translator) readObject(at key, o types.FileObjectConfig, limit int) ([]
 // start as root and then change the user.
 func (t *translator) addSecret(s *Service, at key, m run.Mount, value []byte) {
 	m.Kind, m.Source, m.Mode = run.MountSecret, path.Base(m.Path), cmp.Or(m.Mode, 0o444)
-	if path.Dir(m.Path) != secretsDir || !crdt.SecretName(m.Source) || strings.HasPrefix(m.Source, "formation.") {
+	if path.Dir(m.Path) != secretsDir || !appspec.SecretName(m.Source) || strings.HasPrefix(m.Source, "formation.") {
 		m.Source = "file." + hashPath(m.Path)
 	}
 	if m.Parts = countParts(value); t.addMount(s, at, m) {

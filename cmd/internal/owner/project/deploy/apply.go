@@ -21,7 +21,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/protocol/sitepass"
 	"github.com/formthefog/formation/cmd/internal/protocol/text/progress"
 	"github.com/formthefog/formation/cmd/internal/protocol/text/usererr"
-	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/fogvm/guestwire"
 	"github.com/formthefog/formation/store"
 )
@@ -215,7 +215,7 @@ func (d *Plan) startService(ctx context.Context, s *service, ships *semaphore.We
 func (d *Plan) awaitDependencies(s *service) (restart bool, err error) {
 	for _, dep := range s.DependsOn {
 		other := d.services[slices.IndexFunc(d.services, func(o *service) bool { return o.Name == dep.Service })]
-		if s.old.ID != "" && s.old.Phase != crdt.PhaseStopped && other.old.ID != "" && other.old.Phase != crdt.PhaseStopped {
+		if s.old.ID != "" && s.old.Phase != appspec.PhaseStopped && other.old.ID != "" && other.old.Phase != appspec.PhaseStopped {
 			<-other.finished // an update that ends while its database restarts would be undone
 		}
 		if !other.awaitCondition(dep.Condition) && dep.Required {
@@ -239,7 +239,7 @@ func (s *service) awaitCondition(condition string) bool {
 	}
 }
 
-func (d *Plan) changeSpec(ctx context.Context, s *service, mutate func(*crdt.Spec)) error {
+func (d *Plan) changeSpec(ctx context.Context, s *service, mutate func(*appspec.Spec)) error {
 	i, err := d.client.API().Instance(ctx, s.id)
 	if err != nil {
 		return err
@@ -269,12 +269,12 @@ func (d *Plan) shipService(ctx context.Context, s *service, restart bool) error 
 	switch {
 	case s.old.ID == "":
 		s.done = Created
-	case s.old.Phase == crdt.PhaseStopped:
+	case s.old.Phase == appspec.PhaseStopped:
 		s.done = Started
 	case err != nil || i.Generation != s.old.Generation && !s.plan.OnlyNotesOrigin():
 	case restart || (s.Restart == guestwire.RestartNever || s.SharedVM() != nil) && i.Status == api.StatusFailure:
 		s.done = Restarted
-		return d.changeSpec(ctx, s, func(spec *crdt.Spec) { spec.Restart++ })
+		return d.changeSpec(ctx, s, func(spec *appspec.Spec) { spec.Restart++ })
 	default:
 		s.done = Unchanged
 	}

@@ -12,7 +12,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/owner/conn/grant"
 	"github.com/formthefog/formation/cmd/internal/protocol/api"
 	"github.com/formthefog/formation/cmd/internal/protocol/text/usererr"
-	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/store/run"
 )
 
@@ -20,7 +20,7 @@ import (
 // form up needs no flag.
 
 // findModel returns a confidential instance of the project, preferably a protected one, or nil.
-func (d *Plan) findModel() (model *crdt.Spec) {
+func (d *Plan) findModel() (model *appspec.Spec) {
 	for _, i := range d.present {
 		if i.Grant != nil && (model == nil || model.Grant.Simulated && !i.Grant.Simulated) {
 			model = &i.Spec

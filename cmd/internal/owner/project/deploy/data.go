@@ -14,7 +14,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/protocol/api"
 	"github.com/formthefog/formation/cmd/internal/protocol/release"
 	"github.com/formthefog/formation/cmd/internal/protocol/text/progress"
-	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/fogvm/build/image"
 	"github.com/formthefog/formation/fogvm/build/squashfs"
@@ -32,7 +32,7 @@ const (
 
 // servingRelease is the release that an instance runs. Its pack tells where the data is.
 type servingRelease struct {
-	crdt.Spec
+	appspec.Spec
 	root *store.Root
 }
 

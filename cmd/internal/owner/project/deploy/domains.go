@@ -4,16 +4,16 @@ import (
 	"slices"
 
 	"github.com/formthefog/formation/cmd/internal/protocol/release"
-	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/internal/lists"
 	"github.com/formthefog/formation/store"
 )
 
 // listFileDomains returns compose.Deployed.Domains. deleted is compose.Deployed.Deleted.
 func (d *Plan) listFileDomains(deleted map[string]*store.Root) (addresses []string) {
-	specs := lists.Map(d.present, func(i projectInstance) crdt.Spec { return i.Spec })
+	specs := lists.Map(d.present, func(i projectInstance) appspec.Spec { return i.Spec })
 	for _, r := range d.deleted { // only the newest of a name counts
-		if deleted[r.Spec.Name] != nil && !slices.ContainsFunc(specs, func(s crdt.Spec) bool { return s.Name == r.Spec.Name }) {
+		if deleted[r.Spec.Name] != nil && !slices.ContainsFunc(specs, func(s appspec.Spec) bool { return s.Name == r.Spec.Name }) {
 			specs = append(specs, r.Spec)
 		}
 	}

@@ -16,6 +16,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/protocol/text/progress"
 	"github.com/formthefog/formation/cmd/internal/protocol/text/usererr"
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/internal/codes"
 	"github.com/formthefog/formation/internal/domain"
 	"github.com/formthefog/formation/internal/lists"
@@ -156,7 +157,7 @@ func (i projectInstance) listAdditions() (names []string) {
 	if i.Labels[sitepass.Label] != "" && !i.passedPassword {
 		names = append(names, "its site's password")
 	}
-	if i.Backups != (crdt.Backups{}) && !i.passedBackups {
+	if i.Backups != (appspec.Backups{}) && !i.passedBackups {
 		names = append(names, "its schedule of backups")
 	}
 	for _, r := range domain.Rules(i.Domains) {
@@ -285,7 +286,7 @@ func (p *DownPlan) signStop(ctx context.Context, au *crdt.Author, i projectInsta
 			edits.Drop = []string{keepDiskVariable}
 		}
 	}
-	return au.Set(i.ID, func(s *crdt.Spec) { s.Phase, s.Env = crdt.PhaseStopped, edits.ApplyTo(s.Env) })
+	return au.Set(i.ID, func(s *appspec.Spec) { s.Phase, s.Env = appspec.PhaseStopped, edits.ApplyTo(s.Env) })
 }
 
 // Wait follows Apply, and returns once the VMs of the stopped instances have ended.
@@ -298,7 +299,7 @@ func (p *DownPlan) awaitStops(ctx context.Context, stopped []projectInstance) er
 	defer step.Done()
 	for _, i := range stopped {
 		last, err := await.Until(ctx, p.client, i.ID, func(_ *client.Waiting, i api.Instance) (bool, error) {
-			return i.Status != api.StatusPending || i.Desired.Phase != string(crdt.PhaseStopped), nil
+			return i.Status != api.StatusPending || i.Desired.Phase != string(appspec.PhaseStopped), nil
 		})
 		if err != nil {
 			return err

@@ -18,6 +18,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/protocol/text/progress"
 	"github.com/formthefog/formation/cmd/internal/protocol/text/usererr"
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/names"
 	"github.com/formthefog/formation/crdt/reach"
 	"github.com/formthefog/formation/internal/domain"
@@ -33,12 +34,12 @@ import (
 type origin struct {
 	from   projectInstance
 	was    string           // the service's name there; "" if the member takes only a domain of its file
-	ran    crdt.Spec        // the last spec of from that ran the service
+	ran    appspec.Spec     // the last spec of from that ran the service
 	config *store.RunConfig // the service's there; nil if the pack of from does not tell
 	member *compose.Service
 }
 
-func (d *Plan) newOrigin(from projectInstance, was string, ran crdt.Spec, m *compose.Service) origin {
+func (d *Plan) newOrigin(from projectInstance, was string, ran appspec.Spec, m *compose.Service) origin {
 	o := origin{from: from, was: was, ran: ran, member: m}
 	if pack := d.packs[from.Name]; pack != nil && ship.RunsService(from.Spec, storerun.ServiceInstance(d.request.Project.Name, was)) {
 		o.config = runOf(&pack.Run, was)
@@ -58,8 +59,8 @@ func runOf(pack *store.RunConfig, service string) *store.RunConfig {
 }
 
 // portsOf returns a spec with the ports of a pack or service.
-func portsOf(cfg *store.RunConfig) *crdt.Spec {
-	var s crdt.Spec
+func portsOf(cfg *store.RunConfig) *appspec.Spec {
+	var s appspec.Spec
 	edit.SetSpecPack(&s, cid.Undef, &store.Root{Run: store.RunConfig{Expose: cfg.Expose}})
 	return &s
 }
@@ -170,7 +171,7 @@ func (d *Plan) traceMember(ctx context.Context, s *service, m *compose.Service, 
 func (d *Plan) guessPredecessors(s *service, m *compose.Service, cfg *store.RunConfig, isKnown bool) {
 	var ids []string
 	for _, o := range d.listVanished(m) {
-		if o.from.ID != s.id && (!isKnown || o.from.Phase != crdt.PhaseStopped && o.ran.Generation == o.from.Generation) {
+		if o.from.ID != s.id && (!isKnown || o.from.Phase != appspec.PhaseStopped && o.ran.Generation == o.from.Generation) {
 			ids = append(ids, o.from.ID)
 		}
 	}
@@ -237,7 +238,7 @@ func (d *Plan) readPast(ctx context.Context) error {
 	return nil
 }
 
-func sharesDomain(s crdt.Spec, m *compose.Service) bool {
+func sharesDomain(s appspec.Spec, m *compose.Service) bool {
 	return slices.ContainsFunc(m.Domains, func(r domain.Rule) bool { return domain.Index(domain.Rules(s.Domains), r.Address()) >= 0 })
 }
 
@@ -257,7 +258,7 @@ func isSite(m *compose.Service) bool { return m.Public || len(m.Domains) > 0 }
 // the release before, because form up may have been interrupted after it shipped their VM.
 func (d *Plan) listVanished(m *compose.Service) (all []origin) {
 	for _, i := range d.present {
-		add := func(ran crdt.Spec, was string, isTaken bool) {
+		add := func(ran appspec.Spec, was string, isTaken bool) {
 			isReplica := slices.ContainsFunc(d.request.Project.Services, func(o *compose.Service) bool { return slices.Contains(o.ListCopies(), was) })
 			if !d.declares(was) && !isReplica && !isTaken {
 				all = append(all, d.newOrigin(i, was, ran, m))
@@ -388,7 +389,7 @@ func (d *Plan) inherit(ctx context.Context, s *service, o origin) error {
 			Hint("then remove each: {form secret rm %s %s}", o.from.Name, added[0])
 	}
 	isNew := !ship.RunsService(s.old.Spec, o.member.Instance)
-	if isNew && (o.was == o.member.Name || o.config != nil && o.from.Phase != crdt.PhaseStopped) { // a guess reopens nothing that has ended
+	if isNew && (o.was == o.member.Name || o.config != nil && o.from.Phase != appspec.PhaseStopped) { // a guess reopens nothing that has ended
 		if err := d.keepPublic(ctx, s, o); err != nil {
 			return err
 		}
@@ -397,7 +398,7 @@ func (d *Plan) inherit(ctx context.Context, s *service, o origin) error {
 		return nil
 	}
 	s.want.Predecessors = append(s.want.Predecessors, ship.Predecessor{
-		ID: o.from.ID, Secrets: append(added, crdt.BackupsSecret), JobsPaused: isNew && (o.from.JobsPaused || len(o.from.Jobs) == 0 && o.ran.JobsPaused) && len(s.old.Jobs) == 0,
+		ID: o.from.ID, Secrets: append(added, appspec.BackupsSecret), JobsPaused: isNew && (o.from.JobsPaused || len(o.from.Jobs) == 0 && o.ran.JobsPaused) && len(s.old.Jobs) == 0,
 	})
 	if s.id == "" && len(o.from.Operators) > 0 {
 		s.want.On = d.request.On // instead of those of another confidential service
@@ -430,7 +431,7 @@ func (d *Plan) listDeletedSecrets(ctx context.Context, s *service, m *compose.Se
 
 // selectAddedSecrets names the secrets that belong neither to a pack, which may be nil, nor to a service's file.
 func selectAddedSecrets(all []crdt.Secret, pack *store.Root, m *compose.Service) (added []string) {
-	others := []string{sitepass.SecretName, crdt.BackupsSecret}
+	others := []string{sitepass.SecretName, appspec.BackupsSecret}
 	if pack != nil {
 		others = append(others, listSecretFiles(pack)...)
 	}

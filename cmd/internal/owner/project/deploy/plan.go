@@ -24,6 +24,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/protocol/text/progress"
 	"github.com/formthefog/formation/cmd/internal/protocol/text/usererr"
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/reach"
 	"github.com/formthefog/formation/fogvm/build/image"
 	"github.com/formthefog/formation/fogvm/guestwire"
@@ -170,7 +171,7 @@ func (d *Plan) predictAction(s *service) Action {
 		return Stopped
 	case s.id == "":
 		return Created
-	case s.old.Phase == crdt.PhaseStopped:
+	case s.old.Phase == appspec.PhaseStopped:
 		return Started
 	case s.plan.ChangesSpec():
 		return Updated
@@ -484,8 +485,8 @@ func (d *Plan) makeShipRequest(s *service, r *compose.Release) (w ship.Request, 
 	if password, ok := d.request.SitePasswords[s.Name]; ok {
 		w.Secrets = append(w.Secrets, password)
 	}
-	if n := edit.CountSecrets(w.Secrets); n > crdt.MaxSecrets {
-		return w, usererr.Errorf(api.ExitUsage, "the variables and files of %s need %d secrets; an instance has at most %d", s.Name, n, crdt.MaxSecrets).
+	if n := edit.CountSecrets(w.Secrets); n > appspec.MaxSecrets {
+		return w, usererr.Errorf(api.ExitUsage, "the variables and files of %s need %d secrets; an instance has at most %d", s.Name, n, appspec.MaxSecrets).
 			Hint("move large values that are not secret into configs")
 	}
 	if old := d.packs[s.Instance]; old != nil {

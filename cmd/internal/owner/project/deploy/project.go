@@ -25,6 +25,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/protocol/text/progress"
 	"github.com/formthefog/formation/cmd/internal/protocol/text/usererr"
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/names"
 	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/crdt/reach"
@@ -134,7 +135,7 @@ func emitFinding(ctx context.Context, f compose.Finding) {
 }
 
 type projectInstance struct {
-	crdt.Spec
+	appspec.Spec
 	service string
 	// Each of its services has these in its new instance.
 	passedPassword, passedBackups bool
@@ -153,7 +154,7 @@ func (i projectInstance) hasFiles() bool { return i.hasData() || i.written.IsSom
 
 // findProject selects a project's instances from the owner's, sorted by name. A clone or a task has
 // the variables of its original, but a different name.
-func findProject(ctx context.Context, c *client.Client, s *store.Store, mine []crdt.Spec, p *compose.Project) (out []projectInstance, _ error) {
+func findProject(ctx context.Context, c *client.Client, s *store.Store, mine []appspec.Spec, p *compose.Project) (out []projectInstance, _ error) {
 	project := p.Name
 	for _, spec := range mine {
 		rest, ok := strings.CutPrefix(spec.Name, project+"-")
@@ -179,12 +180,12 @@ func findProject(ctx context.Context, c *client.Client, s *store.Store, mine []c
 }
 
 // compareOtherProjects returns the findings about a project without instances that may only have lost its name.
-func (d *Plan) compareOtherProjects(ctx context.Context, mine []crdt.Spec, p *compose.Project) (all []compose.Finding) {
+func (d *Plan) compareOtherProjects(ctx context.Context, mine []appspec.Spec, p *compose.Project) (all []compose.Finding) {
 	wasDeployed := slices.ContainsFunc(d.deleted, func(r crdt.Record) bool { return r.Spec.Env[appinfo.ProjectVariable] == p.DockerName })
 	if len(d.present) > 0 || wasDeployed || !p.IsNamedByDefault() {
 		return nil
 	}
-	others := map[string][]crdt.Spec{}
+	others := map[string][]appspec.Spec{}
 	for _, spec := range mine {
 		project, i := spec.Env[appinfo.ProjectVariable], projectInstance{Spec: spec, service: spec.Env[appinfo.ServiceVariable]}
 		if project != "" && project != p.DockerName && slices.ContainsFunc(i.listServices(), func(s names.Service) bool { return p.Declares(storerun.ServiceInstance(p.Name, s.Name)) }) {
@@ -201,7 +202,7 @@ func (d *Plan) compareOtherProjects(ctx context.Context, mine []crdt.Spec, p *co
 	return all
 }
 
-func (d *Plan) compareProject(ctx context.Context, p *compose.Project, other string, specs []crdt.Spec) (_ []compose.Finding, err error) {
+func (d *Plan) compareProject(ctx context.Context, p *compose.Project, other string, specs []appspec.Spec) (_ []compose.Finding, err error) {
 	packs := map[string]*store.Root{}
 	var domains []string
 	for _, spec := range specs {
@@ -213,7 +214,7 @@ func (d *Plan) compareProject(ctx context.Context, p *compose.Project, other str
 	return p.CompareWith(other, packs, domain.Rules(domains))
 }
 
-func readPackOf(ctx context.Context, c *client.Client, s *store.Store, spec crdt.Spec) (*store.Root, error) {
+func readPackOf(ctx context.Context, c *client.Client, s *store.Store, spec appspec.Spec) (*store.Root, error) {
 	root, err := c.ReadPackRoot(ctx, s, spec.Pack)
 	if err == nil && root == nil {
 		err = errors.New("it is a base")
@@ -227,7 +228,7 @@ func readPackOf(ctx context.Context, c *client.Client, s *store.Store, spec crdt
 }
 
 // withPortsOf makes the ports private that are so in spec. A split may have left out the pack that closed them.
-func withPortsOf(spec *crdt.Spec, run store.RunConfig) store.RunConfig {
+func withPortsOf(spec *appspec.Spec, run store.RunConfig) store.RunConfig {
 	run.Expose, run.Services = slices.Clone(run.Expose), slices.Clone(run.Services)
 	for i, p := range run.Expose {
 		run.Expose[i].Public = p.Public && reach.IsPublic(spec, p.Proto, p.Port)

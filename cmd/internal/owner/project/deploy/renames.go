@@ -10,7 +10,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/owner/project/compose"
 	"github.com/formthefog/formation/cmd/internal/protocol/appinfo"
 	"github.com/formthefog/formation/cmd/internal/protocol/text/progress"
-	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	storerun "github.com/formthefog/formation/store/run"
 )
 
@@ -57,7 +57,7 @@ func (d *Plan) addRename(ctx context.Context, i projectInstance, s *compose.Serv
 }
 
 // applyNewNames returns the owner's instances with the names that the plan gives them.
-func (d *Plan) applyNewNames(mine []crdt.Spec) []crdt.Spec {
+func (d *Plan) applyNewNames(mine []appspec.Spec) []appspec.Spec {
 	mine = slices.Clone(mine)
 	for n, spec := range mine {
 		if service, ok := d.newNames[spec.ID]; ok {

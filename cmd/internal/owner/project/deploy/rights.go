@@ -6,6 +6,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/owner/app/ship"
 	"github.com/formthefog/formation/cmd/internal/owner/conn/client"
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/internal/lists"
 )
 
@@ -23,7 +24,7 @@ func (d *Plan) checkRights(ctx context.Context) error {
 		case s.Replicas == 0:
 			err = d.checkChange(ctx, "stop", s.old, stopSpec)
 		case d.request.recreates(s):
-			err = d.checkChange(ctx, "restart", s.old, func(spec *crdt.Spec) { spec.Restart++ })
+			err = d.checkChange(ctx, "restart", s.old, func(spec *appspec.Spec) { spec.Restart++ })
 		}
 		if err != nil {
 			return err
@@ -50,11 +51,11 @@ func checkTakeDown(ctx context.Context, c *client.Client, i projectInstance, isK
 	})
 }
 
-func (d *Plan) checkChange(ctx context.Context, verb string, i projectInstance, mutate func(*crdt.Spec)) error {
+func (d *Plan) checkChange(ctx context.Context, verb string, i projectInstance, mutate func(*appspec.Spec)) error {
 	return ship.CheckRights(ctx, d.client, verb+" "+i.Name, i.Name, func(au *crdt.Author) error {
 		_, err := au.Set(i.ID, mutate)
 		return err
 	})
 }
 
-func stopSpec(s *crdt.Spec) { s.Phase = crdt.PhaseStopped }
+func stopSpec(s *appspec.Spec) { s.Phase = appspec.PhaseStopped }

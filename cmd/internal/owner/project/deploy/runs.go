@@ -8,7 +8,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/owner/project/compose"
 	"github.com/formthefog/formation/cmd/internal/protocol/api"
 	"github.com/formthefog/formation/cmd/internal/protocol/appinfo"
-	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/fogvm/guestwire"
 	"github.com/formthefog/formation/internal/codes"
 	"github.com/formthefog/formation/internal/lists"
@@ -41,7 +41,7 @@ func (d *Plan) renewRuns(ctx context.Context, s *service) error {
 
 // mayHaveEnded reads the state of a service. Unless isOwn, that is the state of its shared VM, which gives a reason if any service has ended.
 func mayHaveEnded(i api.Instance, isOwn bool) bool {
-	if i.Desired.Phase == string(crdt.PhaseStopped) || i.Status != api.StatusSuccess || i.HasCode(codes.Completed) || i.HasCode(codes.Other) {
+	if i.Desired.Phase == string(appspec.PhaseStopped) || i.Status != api.StatusSuccess || i.HasCode(codes.Completed) || i.HasCode(codes.Other) {
 		return true
 	}
 	return slices.ContainsFunc(i.Replicas, func(r api.Replica) bool { return r.Live != "dead" && (!r.Ready || !isOwn && r.Reason != "") })

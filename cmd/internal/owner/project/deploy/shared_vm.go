@@ -11,7 +11,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/protocol/api"
 	"github.com/formthefog/formation/cmd/internal/protocol/appinfo"
 	"github.com/formthefog/formation/cmd/internal/protocol/text/usererr"
-	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/names"
 	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/crdt/reach"
@@ -78,7 +78,7 @@ func sortChanges(list []Change) {
 }
 
 // matchFormerInstances finds the instances that the members of s have had on their own.
-func (d *Plan) matchFormerInstances(s *service, mine []crdt.Spec) error {
+func (d *Plan) matchFormerInstances(s *service, mine []appspec.Spec) error {
 	for _, m := range s.listMembers() {
 		for _, spec := range mine {
 			at := slices.IndexFunc(d.present, func(i projectInstance) bool { return i.ID == spec.ID })

@@ -18,6 +18,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/protocol/text/progress"
 	"github.com/formthefog/formation/cmd/internal/protocol/text/usererr"
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/names"
 	"github.com/formthefog/formation/crdt/reach"
 	"github.com/formthefog/formation/crdt/stmt"
@@ -30,13 +31,13 @@ import (
 type transfer struct {
 	origin
 	client         *client.Client
-	source, target *crdt.Spec       // the same after a rename within a VM
+	source, target *appspec.Spec    // the same after a rename within a VM
 	pack           *store.RunConfig // of target
 	moved          []string         // for people
 }
 
 // moveAdditions changes two of specs, whose keys are the instances' names.
-func (s *service) moveAdditions(ctx context.Context, c *client.Client, o origin, specs map[string]*crdt.Spec) (moved []string, err error) {
+func (s *service) moveAdditions(ctx context.Context, c *client.Client, o origin, specs map[string]*appspec.Spec) (moved []string, err error) {
 	t := transfer{origin: o, client: c, source: specs[o.from.Name], target: specs[s.Instance], pack: &s.plan.Root.Run}
 	if t.source == nil || t.target == nil {
 		return nil, usererr.Errorf(api.ExitFailed, "another command has deleted %s or %s in the meantime", o.from.Name, s.Instance).Hint("run {form up} again")
@@ -54,7 +55,7 @@ func (t *transfer) refuse(what, why string) *usererr.Error {
 	return usererr.Errorf(api.ExitUsage, "%s of %s cannot follow the service %s to %s: %s", what, t.source.Name, t.member.Name, t.target.Name, why)
 }
 
-func exposes(s *crdt.Spec, port int) bool {
+func exposes(s *appspec.Spec, port int) bool {
 	return slices.ContainsFunc(s.Expose, func(word string) bool {
 		p, ok := reach.ParsePort(word)
 		return ok && p.Proto == "tcp" && p.Number == port
@@ -62,7 +63,7 @@ func exposes(s *crdt.Spec, port int) bool {
 }
 
 // leadsToService reports whether an added rule of the source belongs to the service, which has these ports now.
-func (t *transfer) leadsToService(r domain.Rule, ports *crdt.Spec) bool {
+func (t *transfer) leadsToService(r domain.Rule, ports *appspec.Spec) bool {
 	switch port := reach.DomainPort(&t.ran, r); {
 	case t.was == "" || r.FromFile || !slices.Contains(t.ran.Domains, r.String()):
 		return false
@@ -113,7 +114,7 @@ func (t *transfer) moveDomains(ctx context.Context) (err error) {
 
 // pinDomains returns the added rules of an instance that must name their port, because a service that joins its VM
 // would get their visitors.
-func pinDomains(old crdt.Spec, pack *store.RunConfig) (pinned []domain.Rule) {
+func pinDomains(old appspec.Spec, pack *store.RunConfig) (pinned []domain.Rule) {
 	port, next := reach.WebPort(&old), portsOf(pack)
 	for _, r := range domain.Rules(old.Domains) {
 		if !r.FromFile && r.Port == 0 && r.Redirect == "" && exposes(next, port) && reach.WebPort(next) != port {
@@ -150,7 +151,7 @@ func (t *transfer) moveJobs() error {
 		if isTaken && !has.Equal(j) || !stmt.IsLabel(newName) {
 			return t.refuse("the job "+name, "the name "+newName+" is taken or too long").Hint("add it under another name, and run: {form jobs rm %s %s}", t.source.Name, name)
 		}
-		jobs := map[string]crdt.Job{newName: j}
+		jobs := map[string]appspec.Job{newName: j}
 		for otherName, other := range t.target.Jobs {
 			jobs[otherName] = other
 			if other.Service != j.Service && t.target.JobsPaused != isPaused {
@@ -168,7 +169,7 @@ func (t *transfer) moveJobs() error {
 
 // planTransfers tries all transfers on the planned specs, and decides which instances end.
 func (d *Plan) planTransfers(ctx context.Context) error {
-	specs := map[string]*crdt.Spec{}
+	specs := map[string]*appspec.Spec{}
 	for _, i := range d.present {
 		specs[i.Name] = &i.Spec
 	}
@@ -208,11 +209,11 @@ func (d *Plan) planEnd(i projectInstance) {
 		at := slices.IndexFunc(d.services, func(s *service) bool {
 			return slices.ContainsFunc(s.origins, func(o origin) bool { return o.from.ID == i.ID && o.was == was.Name })
 		})
-		var next crdt.Spec
+		var next appspec.Spec
 		if at >= 0 {
 			successors, next = append(successors, d.services[at]), d.services[at].plan.After
 		}
-		i.passedPassword, i.passedBackups = i.passedPassword && next.Labels[sitepass.Label] != "", i.passedBackups && next.Backups != crdt.Backups{}
+		i.passedPassword, i.passedBackups = i.passedPassword && next.Labels[sitepass.Label] != "", i.passedBackups && next.Backups != appspec.Backups{}
 		isNeeded, hasOrphans = isNeeded || at < 0 && d.declares(was.Name), hasOrphans || !d.declares(was.Name)
 	}
 	for _, s := range d.services {
@@ -226,7 +227,7 @@ func (d *Plan) planEnd(i projectInstance) {
 		return
 	}
 	switch {
-	case isNeeded || d.declares(i.service) || i.Phase == crdt.PhaseStopped && i.isWorthKeeping():
+	case isNeeded || d.declares(i.service) || i.Phase == appspec.PhaseStopped && i.isWorthKeeping():
 	case hasOrphans:
 		d.orphans = append(d.orphans, i)
 	default:
@@ -236,7 +237,7 @@ func (d *Plan) planEnd(i projectInstance) {
 
 // signTransfer signs the target first, so that no domain lacks an instance.
 func (s *service) signTransfer(ctx context.Context, c *client.Client, au *crdt.Author, o origin) (raws [][]byte, moved []string, err error) {
-	specs := map[string]*crdt.Spec{}
+	specs := map[string]*appspec.Spec{}
 	for _, id := range []string{s.id, o.from.ID} {
 		if spec, ok := client.FindSpec(au, id); ok {
 			specs[spec.Name] = &spec
@@ -245,12 +246,12 @@ func (s *service) signTransfer(ctx context.Context, c *client.Client, au *crdt.A
 	if moved, err = s.moveAdditions(ctx, c, o, specs); err != nil {
 		return nil, nil, err
 	}
-	for _, next := range []*crdt.Spec{specs[s.Instance], specs[o.from.Name]} {
+	for _, next := range []*appspec.Spec{specs[s.Instance], specs[o.from.Name]} {
 		sealer, err := variables.NewSealer(c, next.ID, next)
 		if err != nil {
 			return nil, nil, err
 		}
-		signed, err := au.Set(next.ID, func(spec *crdt.Spec) {
+		signed, err := au.Set(next.ID, func(spec *appspec.Spec) {
 			spec.Jobs = sealer.SealJobs(next.Jobs, spec.Jobs, false)
 			spec.Domains, spec.JobsPaused, spec.Labels = next.Domains, next.JobsPaused, next.Labels
 		})
@@ -275,7 +276,7 @@ func (d *Plan) runTransfers(ctx context.Context, s *service, fromFormer bool) er
 		raws, moved, err := s.signTransfer(ctx, d.client, au, o)
 		target, _ := client.FindSpec(au, s.id)
 		if err == nil && len(raws) > 0 {
-			err = variables.Deliver(ctx, d.client, crdt.Spec{ID: s.id, Env: target.Env, Pack: target.Pack}, target)
+			err = variables.Deliver(ctx, d.client, appspec.Spec{ID: s.id, Env: target.Env, Pack: target.Pack}, target)
 		}
 		if err == nil && len(raws) > 0 {
 			if _, err = d.client.API().Submit(ctx, raws); err == nil {

@@ -20,6 +20,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/protocol/text/progress"
 	"github.com/formthefog/formation/cmd/internal/protocol/text/usererr"
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/fogvm/guestwire"
 	"github.com/formthefog/formation/internal/codes"
 )
@@ -104,7 +105,7 @@ func (d *Plan) awaitService(ctx context.Context, s *service) error {
 		if i.Expired {
 			return false, usererr.Errorf(api.ExitFailed, "%s is stopped", i.Name).Hint("%s", client.StartRemedy(i))
 		}
-		if i.Pack != pack || i.Desired.Phase == string(crdt.PhaseStopped) {
+		if i.Pack != pack || i.Desired.Phase == string(appspec.PhaseStopped) {
 			return false, usererr.Errorf(api.ExitFailed, "another command has changed %s in the meantime", i.Name).Hint("{form status %s}", i.Name)
 		}
 		delivered, err := keeper.Update(ctx, i)
@@ -240,7 +241,7 @@ func Watch(ctx context.Context, c *client.Client, services []Running) error {
 					continue
 				}
 			}
-			running = running || i.Desired.Phase != string(crdt.PhaseStopped)
+			running = running || i.Desired.Phase != string(appspec.PhaseStopped)
 			if err == nil {
 				err = await.ResyncSecrets(ctx, c, i)
 			}

@@ -15,7 +15,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/protocol/backups/backup"
 	"github.com/formthefog/formation/cmd/internal/protocol/text/progress"
 	"github.com/formthefog/formation/cmd/internal/protocol/text/usererr"
-	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 )
 
 // KeepOnly drops the backups of other projects from a list.
@@ -73,8 +73,8 @@ func chooseBackups(ctx context.Context, l backups.List, project string, ids []st
 
 func chooseForInstance(l backups.List, first backups.Listed, isNamed func(backups.Listed) bool) (ch choice, err error) {
 	m := first.Manifest()
-	for slot := range crdt.MaxReplicas {
-		hasOwnData := slot < m.Replicas && m.HasData() && m.Spec().Partition != crdt.PartitionFence
+	for slot := range appspec.MaxReplicas {
+		hasOwnData := slot < m.Replicas && m.HasData() && m.Spec().Partition != appspec.PartitionFence
 		if !hasOwnData && slot != first.Slot {
 			continue
 		}

@@ -14,7 +14,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/protocol/backups/backup"
 	"github.com/formthefog/formation/cmd/internal/protocol/backups/place"
 	"github.com/formthefog/formation/cmd/internal/protocol/backups/series"
-	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/names"
 	"github.com/formthefog/formation/crdt/stmt"
 )
@@ -31,7 +31,7 @@ func listSaved(t *testing.T, all []saved) *backups.List {
 	madeAt := func(n int) time.Time { return time.Unix(int64(n+1)*3600, 0) }
 	for n, s := range all {
 		id := strings.Repeat(string(rune('a'+n)), 32)
-		m := backup.Describe(crdt.Spec{ID: id, Name: "blog-" + s.service, Replicas: 1, Env: map[string]string{
+		m := backup.Describe(appspec.Spec{ID: id, Name: "blog-" + s.service, Replicas: 1, Env: map[string]string{
 			appinfo.ProjectVariable: "blog", appinfo.ServiceVariable: s.service, names.ServicesVariable: s.shares,
 		}}, 0)
 		m.NoVolumes, m.Schedule = s.noVolumes, &backup.Schedule{Keep: series.Keep{Last: 1}, Project: map[string]string{}}

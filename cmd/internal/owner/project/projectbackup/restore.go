@@ -18,7 +18,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/protocol/backups/backup"
 	"github.com/formthefog/formation/cmd/internal/protocol/text/progress"
 	"github.com/formthefog/formation/cmd/internal/protocol/text/usererr"
-	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/internal/codes"
 	storerun "github.com/formthefog/formation/store/run"
 )
@@ -118,7 +118,7 @@ func (p *RestorePlan) skipRestored(ctx context.Context) error {
 	mine := au.Instances()
 	var restored []*service
 	for _, s := range p.services {
-		at := slices.IndexFunc(mine, func(o crdt.Spec) bool { return slices.Contains(backup.ListNames(o.Name, o.Env), s.name()) })
+		at := slices.IndexFunc(mine, func(o appspec.Spec) bool { return slices.Contains(backup.ListNames(o.Name, o.Env), s.name()) })
 		if at < 0 {
 			continue
 		}
@@ -283,7 +283,7 @@ func (p *RestorePlan) restoreService(ctx context.Context, s *service) (err error
 func (p *RestorePlan) awaitService(ctx context.Context, n need) error {
 	_, err := await.Until(ctx, p.c, n.present.ID, func(w *client.Waiting, i api.Instance) (bool, error) {
 		switch {
-		case i.Desired.Phase == string(crdt.PhaseStopped), len(i.Spec.HeldFor)+len(n.lacking) > 0,
+		case i.Desired.Phase == string(appspec.PhaseStopped), len(i.Spec.HeldFor)+len(n.lacking) > 0,
 			slices.ContainsFunc(i.Replicas, func(r api.Replica) bool { return r.Ready && (!n.mustEnd || r.Code == codes.Completed) }):
 			return true, nil
 		case w.HasFailed(i):

@@ -22,7 +22,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/protocol/backups/backup"
 	"github.com/formthefog/formation/cmd/internal/protocol/text/progress"
 	"github.com/formthefog/formation/cmd/internal/protocol/text/usererr"
-	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	storerun "github.com/formthefog/formation/store/run"
 )
 
@@ -32,13 +32,13 @@ func belongsTo(project, name string, env map[string]string) bool {
 	return err == nil && env[appinfo.ProjectVariable] == project && storerun.ServiceInstance(label, env[appinfo.ServiceVariable]) == name
 }
 
-func listSpecs(ctx context.Context, c *client.Client, project string) ([]crdt.Spec, error) {
+func listSpecs(ctx context.Context, c *client.Client, project string) ([]appspec.Spec, error) {
 	au, err := c.LoadAuthorFor(ctx)
 	if err != nil {
 		return nil, err
 	}
-	list := slices.DeleteFunc(slices.Clone(au.Instances()), func(s crdt.Spec) bool { return !belongsTo(project, s.Name, s.Env) })
-	slices.SortFunc(list, func(a, b crdt.Spec) int { return cmp.Compare(a.Name, b.Name) })
+	list := slices.DeleteFunc(slices.Clone(au.Instances()), func(s appspec.Spec) bool { return !belongsTo(project, s.Name, s.Env) })
+	slices.SortFunc(list, func(a, b appspec.Spec) int { return cmp.Compare(a.Name, b.Name) })
 	return list, nil
 }
 
@@ -54,7 +54,7 @@ func (m member) hasSchedule() bool {
 
 // canBeBackedUp is false if no node has a replica, and none is going to.
 func (m member) canBeBackedUp() bool {
-	return m.Desired.Replicas > 0 && (len(m.Replicas) > 0 || m.Desired.Phase != string(crdt.PhaseStopped))
+	return m.Desired.Replicas > 0 && (len(m.Replicas) > 0 || m.Desired.Phase != string(appspec.PhaseStopped))
 }
 
 // Project is the instances of a compose project, with their schedules.
@@ -159,7 +159,7 @@ func (p *Project) ListScheduled(ctx context.Context) (list []api.Instance, err e
 // and the next backups name the present members.
 func Extend(ctx context.Context, c *client.Client, project string) error {
 	specs, err := listSpecs(ctx, c, project)
-	if err != nil || !slices.ContainsFunc(specs, func(s crdt.Spec) bool { return s.Backups != crdt.Backups{} }) {
+	if err != nil || !slices.ContainsFunc(specs, func(s appspec.Spec) bool { return s.Backups != appspec.Backups{} }) {
 		return err
 	}
 	p, err := Load(ctx, c, project)

@@ -18,7 +18,7 @@ import (
 	"io"
 	"time"
 
-	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/seal"
 	"github.com/formthefog/formation/crdt/stmt"
 )
@@ -64,19 +64,19 @@ type Manifest struct {
 type Settings struct {
 	// Whole is nil in a backup of an older version. The fields up to Domains repeat parts of it for those versions,
 	// so use Manifest.Spec, and add no others.
-	Whole *crdt.Spec `json:"-"`
+	Whole *appspec.Spec `json:"-"`
 
-	Labels     map[string]string   `json:"labels,omitempty"`
-	Region     string              `json:"region,omitempty"`
-	SSHKeys    []string            `json:"ssh_keys,omitempty"`
-	Operators  []stmt.Key          `json:"operators,omitempty"`
-	Hosts      string              `json:"hosts,omitempty"`     // HostsNamed or HostsAny, if the owner has chosen
-	Voters     int                 `json:"voters,omitempty"`    // only their number: the nodes may be gone
-	Replicate  string              `json:"replicate,omitempty"` // the mode of the instance's copies; "": never chosen
-	Copies     int                 `json:"copies,omitempty"`
-	Jobs       map[string]crdt.Job `json:"jobs,omitempty"`
-	JobsPaused bool                `json:"jobs_paused,omitempty"`
-	Domains    []string            `json:"domains,omitempty"` // as in the spec
+	Labels     map[string]string      `json:"labels,omitempty"`
+	Region     string                 `json:"region,omitempty"`
+	SSHKeys    []string               `json:"ssh_keys,omitempty"`
+	Operators  []stmt.Key             `json:"operators,omitempty"`
+	Hosts      string                 `json:"hosts,omitempty"`     // HostsNamed or HostsAny, if the owner has chosen
+	Voters     int                    `json:"voters,omitempty"`    // only their number: the nodes may be gone
+	Replicate  string                 `json:"replicate,omitempty"` // the mode of the instance's copies; "": never chosen
+	Copies     int                    `json:"copies,omitempty"`
+	Jobs       map[string]appspec.Job `json:"jobs,omitempty"`
+	JobsPaused bool                   `json:"jobs_paused,omitempty"`
+	Domains    []string               `json:"domains,omitempty"` // as in the spec
 	// SecretNames lists the instance's secrets as run.NeededSecret names them, also if the backup
 	// omits their values.
 	SecretNames []string `json:"secret_names,omitempty"`

@@ -5,6 +5,7 @@ import (
 	"time"
 
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/stmt"
 )
 
@@ -25,13 +26,13 @@ type signedSource struct {
 }
 
 // SetConfidential marks a backup as that of a confidential instance. statements are from crdt.State.GrantStatements.
-func (m *Manifest) SetConfidential(s crdt.Spec, network stmt.NetworkID, statements [][]byte) {
+func (m *Manifest) SetConfidential(s appspec.Spec, network stmt.NetworkID, statements [][]byte) {
 	m.Confidential = &Confidential{s.ID, s.Grant != nil && s.Grant.Simulated, signedSource{network, statements, s.Generation}}
 }
 
 // SignedSpec returns the release and the secrets of a confidential backup, as its owner has signed them. Anybody may
 // have written the rest of the manifest.
-func (m Manifest) SignedSpec(owner stmt.Key) (crdt.Spec, []crdt.Secret, error) {
+func (m Manifest) SignedSpec(owner stmt.Key) (appspec.Spec, []crdt.Secret, error) {
 	state := crdt.NewState(m.Confidential.signed.Network, stmt.Key{}, crdt.NewModel())
 	for _, raw := range m.Confidential.signed.Statements {
 		_, _ = state.Apply(raw, time.Time{}) // those about members do not count without the root key
@@ -43,11 +44,11 @@ func (m Manifest) SignedSpec(owner stmt.Key) (crdt.Spec, []crdt.Secret, error) {
 	}
 	switch {
 	case !exists || spec.Owner != owner || spec.Grant == nil:
-		return crdt.Spec{}, nil, errors.New("it lacks the owner's signed spec of that instance")
+		return appspec.Spec{}, nil, errors.New("it lacks the owner's signed spec of that instance")
 	case spec.Pack != m.Pack:
-		return crdt.Spec{}, nil, errors.New("the owner has not granted its pack to that instance")
-	case m.Slot < 0 || m.Slot >= crdt.MaxReplicas:
-		return crdt.Spec{}, nil, errors.New("it names no valid replica")
+		return appspec.Spec{}, nil, errors.New("the owner has not granted its pack to that instance")
+	case m.Slot < 0 || m.Slot >= appspec.MaxReplicas:
+		return appspec.Spec{}, nil, errors.New("it names no valid replica")
 	}
 	secrets, _ := view.ReleaseSecrets(&spec)
 	return spec, secrets, nil

@@ -13,8 +13,10 @@ import (
 	"github.com/formthefog/formation/cmd/internal/protocol/nodelabel"
 	"github.com/formthefog/formation/cmd/internal/protocol/sitepass"
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/names"
 	"github.com/formthefog/formation/crdt/reach"
+	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/fogvm/guestwire"
 	"github.com/formthefog/formation/internal/domain"
 	"github.com/formthefog/formation/internal/fence"
@@ -23,12 +25,12 @@ import (
 
 // The values of Settings.Hosts.
 const (
-	HostsNamed = crdt.HostsNamed // those in Settings.Operators
+	HostsNamed = appspec.HostsNamed // those in Settings.Operators
 	HostsAny   = "any"
 )
 
 // Describe returns the manifest of a backup, without the secrets that the instance has.
-func Describe(s crdt.Spec, slot int) Manifest {
+func Describe(s appspec.Spec, slot int) Manifest {
 	labels, env := withoutMarks(s)
 	needed := slices.Clone(s.HeldFor)
 	if s.Labels[sitepass.Label] != "" && !slices.Contains(needed, sitepass.SecretName) {
@@ -37,7 +39,7 @@ func Describe(s crdt.Spec, slot int) Manifest {
 	if !s.Fence.Network().IsZero() && s.Labels[fence.Label] != "" {
 		labels[fence.Label] = fence.Kept // an older form ignores Whole, and thus restores an instance without a network
 	}
-	hosts := s.Labels[crdt.HostsLabel]
+	hosts := s.Labels[appspec.HostsLabel]
 	if s.AnyHost {
 		hosts = HostsAny
 	}
@@ -51,7 +53,7 @@ func Describe(s crdt.Spec, slot int) Manifest {
 }
 
 // withoutMarks returns copies of a spec's labels and variables, without those that a restore derives anew.
-func withoutMarks(s crdt.Spec) (labels, env map[string]string) {
+func withoutMarks(s appspec.Spec) (labels, env map[string]string) {
 	labels, env = maps.Clone(s.Labels), maps.Clone(s.Env)
 	maps.DeleteFunc(labels, func(k, v string) bool {
 		return strings.HasPrefix(k, nodelabel.Reserved) || k == fence.OlderLabel && v == fence.OlderValue
@@ -64,12 +66,12 @@ func withoutMarks(s crdt.Spec) (labels, env map[string]string) {
 
 // Spec returns the spec of the instance, as far as the backup has it. Of the reserved labels, it has only that of
 // named hosts. Nobody has signed it.
-func (m Manifest) Spec() (s crdt.Spec) {
+func (m Manifest) Spec() (s appspec.Spec) {
 	saved := cmp.Or(m.Settings, &Settings{})
 	if saved.Whole != nil {
 		s = *saved.Whole
 	} else {
-		s = crdt.Spec{
+		s = appspec.Spec{
 			Env: m.Env, Labels: saved.Labels, Region: saved.Region, SSHKeys: saved.SSHKeys, Operators: saved.Operators, AnyHost: saved.Hosts == HostsAny,
 			Replicate: saved.Replicate, Copies: saved.Copies, Jobs: saved.Jobs, JobsPaused: saved.JobsPaused, Domains: saved.Domains,
 		}
@@ -80,7 +82,7 @@ func (m Manifest) Spec() (s crdt.Spec) {
 	}
 	s.Labels, s.Env = withoutMarks(s)
 	if saved.Hosts == HostsNamed {
-		labels := map[string]string{crdt.HostsLabel: HostsNamed}
+		labels := map[string]string{appspec.HostsLabel: HostsNamed}
 		maps.Copy(labels, s.Labels)
 		s.Labels = labels
 	}
@@ -94,7 +96,7 @@ func (m Manifest) LacksItsFence() bool {
 }
 
 // ListMissing names the settings of a Manifest.Spec that an instance lacks, or has with another value.
-func ListMissing(saved, now crdt.Spec) (list []string) {
+func ListMissing(saved, now appspec.Spec) (list []string) {
 	addIf := func(differs bool, format string, args ...any) {
 		if differs {
 			list = append(list, fmt.Sprintf(format, args...))
@@ -113,7 +115,7 @@ func ListMissing(saved, now crdt.Spec) (list []string) {
 		addIf(!has || value != saved.Env[name], "the variable %s", name)
 	}
 	for _, name := range slices.Sorted(maps.Keys(saved.Labels)) {
-		addIf(name != crdt.HostsLabel && now.Labels[name] != saved.Labels[name], "the label %s", name)
+		addIf(name != appspec.HostsLabel && now.Labels[name] != saved.Labels[name], "the label %s", name)
 	}
 	now.Private = false // the owner's word, which a restore does not change
 	for _, port := range reach.PublicPorts(&saved) {
@@ -189,7 +191,7 @@ func (m Manifest) marshal() (_ []byte, err error) {
 	}
 	if m.Settings != nil && m.Settings.Whole != nil {
 		// A delegate can sign a spec that has no encoding. That must not end the backups, and Settings has the essentials.
-		if s.Whole, err = crdt.EncodeSpec(*m.Settings.Whole); err != nil && !errors.Is(err, crdt.ErrInvalid) {
+		if s.Whole, err = crdt.EncodeSpec(*m.Settings.Whole); err != nil && !errors.Is(err, stmt.ErrInvalid) {
 			return nil, err
 		}
 	}

@@ -3,13 +3,13 @@ package backup
 import (
 	"testing"
 
-	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/internal/fence"
 )
 
 func TestOlderFormFindsTheLabelOfAFence(t *testing.T) {
 	for f, want := range map[fence.Fence]string{{Egress: "a.test"}: fence.Kept, {Isolated: true}: fence.Kept, {Expires: 100}: "", {}: ""} {
-		var s crdt.Spec
+		var s appspec.Spec
 		s.SetFence(f)
 		if m := Describe(s, 0); m.Settings.Labels[fence.Label] != want || m.Spec().Fence != f {
 			t.Errorf("%+v: the labels are %v, and the fence is %+v", f, m.Settings.Labels, m.Spec().Fence)

@@ -7,7 +7,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/fogvm/confidential/custody"
 	"github.com/formthefog/formation/store/run"
 )
@@ -31,7 +31,7 @@ func TestFilesOfAnHeirDoNotPassUnderTheHeaderOfItsSource(t *testing.T) {
 	source, err := b.inspect(0, custody.VolumesDisk)
 	b.Must(errors.Join(err, use(source)))
 
-	b.Change(func(s *crdt.Spec) { s.Grant = custody.Inherit(s.Grant, b.InstanceKey(), 1, b.InstanceKey(), 0) })
+	b.Change(func(s *appspec.Spec) { s.Grant = custody.Inherit(s.Grant, b.InstanceKey(), 1, b.InstanceKey(), 0) })
 	for range 2 { // as an heir, and then as its own
 		heir, err := b.inspect(1, custody.VolumesDisk)
 		b.Must(err)

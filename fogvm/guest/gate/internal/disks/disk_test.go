@@ -12,7 +12,7 @@ import (
 
 	"golang.org/x/crypto/xts"
 
-	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/fogvm/confidential/custody"
 	"github.com/formthefog/formation/fogvm/confidential/custody/custodytest"
 	"github.com/formthefog/formation/store/run"
@@ -97,7 +97,7 @@ func TestMarkRefusesAnOlderOrEmptyDisk(t *testing.T) {
 func TestInheritedDiskIsSealedAgain(t *testing.T) {
 	b := newBench(t, run.ConfidentialOn)
 	b.Must(b.format(custody.VolumesDisk).seal())
-	b.Change(func(s *crdt.Spec) { s.Grant = custody.Inherit(s.Grant, b.InstanceKey(), 1, b.InstanceKey(), 0) })
+	b.Change(func(s *appspec.Spec) { s.Grant = custody.Inherit(s.Grant, b.InstanceKey(), 1, b.InstanceKey(), 0) })
 	for _, inherited := range []bool{true, false} {
 		d, err := b.inspect(1, custody.VolumesDisk)
 		b.Must(err)
@@ -124,7 +124,7 @@ func TestOnlyAScratchDiskIsFormattedWhenLockingChanges(t *testing.T) {
 	}{{run.ConfidentialOn, run.ConfidentialLocked, errNotScratch}, {run.ConfidentialLocked, run.ConfidentialOn, nil}} {
 		b := newBench(t, c.from)
 		b.Must(b.format(custody.RootDisk).seal())
-		b.Change(func(s *crdt.Spec) { s.Pack = b.NewPack("first", "runtime", c.to) })
+		b.Change(func(s *appspec.Spec) { s.Pack = b.NewPack("first", "runtime", c.to) })
 		if d, err := b.inspect(0, custody.RootDisk); !errors.Is(err, c.err) || err == nil && !d.found.Blank {
 			t.Errorf("from %s to %s: %v", c.from, c.to, err)
 		}

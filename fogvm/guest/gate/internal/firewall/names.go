@@ -15,7 +15,7 @@ import (
 
 	"github.com/miekg/dns"
 
-	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/internal/panics"
 	"github.com/formthefog/formation/internal/wakeup"
 )
@@ -38,7 +38,7 @@ func (n Names) isPrivate(name string) bool {
 	for len(labels) > 1 && strings.HasPrefix(labels[0], "_") { // _http._tcp.db
 		labels = labels[1:]
 	}
-	if slot, err := strconv.Atoi(labels[0]); len(labels) == 1 || len(labels) == 2 && err == nil && slot < crdt.MaxReplicas {
+	if slot, err := strconv.Atoi(labels[0]); len(labels) == 1 || len(labels) == 2 && err == nil && slot < appspec.MaxReplicas {
 		return true
 	}
 	if strings.HasSuffix(name, ".in-addr.arpa.") {

@@ -3,14 +3,14 @@ package firewall
 import (
 	"slices"
 
-	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/reach"
 	"github.com/formthefog/formation/fogvm/guestwire"
 )
 
 // PortsOf returns the ports for Rules: the app's, and those that an ingress connects to. The site's own port
 // is not public, because the host could send and read plain HTTP there.
-func PortsOf(spec *crdt.Spec, app []guestwire.Port) []guestwire.Port {
+func PortsOf(spec *appspec.Spec, app []guestwire.Port) []guestwire.Port {
 	site, hasSite := reach.SitePort(spec)
 	all := slices.Clone(app)
 	for i, p := range all {

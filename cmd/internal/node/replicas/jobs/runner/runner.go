@@ -21,6 +21,7 @@ import (
 
 	"github.com/formthefog/formation/cmd/internal/node/replicas/jobs/ledger"
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/crdt/variable"
@@ -165,24 +166,24 @@ func (r *Runner) findWorker(instance, job string) *worker {
 
 // Instance is what a node knows about an instance with jobs. Make it with Describe.
 type Instance struct {
-	Spec   crdt.Spec
-	Jobs   map[string]crdt.Job // of the release that the leader's replica runs
+	Spec   appspec.Spec
+	Jobs   map[string]appspec.Job // of the release that the leader's replica runs
 	Roles  plan.JobRoles
 	Claims []crdt.Claim // of live nodes
 	Slots  []int        // whose VMs run on this node
 
-	previous map[string]crdt.Job
+	previous map[string]appspec.Job
 	dead     []stmt.Key // have a claim
 }
 
 // HasJobs reports whether an instance, or the release that it may return to, has jobs that nodes run.
-func HasJobs(s *crdt.Spec) bool {
+func HasJobs(s *appspec.Spec) bool {
 	_, isTask := guestwire.ParseTask(s.Env)
 	return len(s.Jobs)+len(s.Fallback.Jobs) > 0 && !isTask && !s.IsConfidential()
 }
 
 // Describe returns an instance as a world has it. slots are those whose VMs run on this node.
-func Describe(w plan.World, s crdt.Spec, slots []int) Instance {
+func Describe(w plan.World, s appspec.Spec, slots []int) Instance {
 	i := Instance{Spec: s, Jobs: limitJobs(s.Jobs), Roles: w.JobRoles(&s), Slots: slots}
 	for _, c := range w.Claims[s.ID] {
 		if _, dead := w.Dead[c.Node]; !dead {
@@ -194,7 +195,7 @@ func Describe(w plan.World, s crdt.Spec, slots []int) Instance {
 	if before, has := s.Previous(); has {
 		leader := i.Roles.Leader
 		i.previous = limitJobs(before.Jobs)
-		if s.WhyUndone(&leader) != "" || leader.Pack == before.Pack && leader.Pack != s.Pack {
+		if leader.WhyUndone(&s) != "" || leader.Pack == before.Pack && leader.Pack != s.Pack {
 			i.Jobs = i.previous
 		}
 	}
@@ -213,8 +214,8 @@ func (i Instance) withLostRuns(l ledger.Ledger) ledger.Ledger {
 }
 
 // limitJobs bounds the work that a spec can cause. It allows more than form does, because two devices may add jobs at once.
-func limitJobs(all map[string]crdt.Job) map[string]crdt.Job {
-	out := map[string]crdt.Job{}
+func limitJobs(all map[string]appspec.Job) map[string]appspec.Job {
+	out := map[string]appspec.Job{}
 	for _, name := range slices.Sorted(maps.Keys(all))[:min(len(all), 2*run.MaxJobs)] {
 		out[name] = all[name]
 	}
@@ -228,7 +229,7 @@ func (i Instance) names() []string {
 	return slices.Compact(all)
 }
 
-func scheduleID(j crdt.Job) string { return fmt.Sprintf("%d %s %s", j.Added, j.Zone, j.Cron) }
+func scheduleID(j appspec.Job) string { return fmt.Sprintf("%d %s %s", j.Added, j.Zone, j.Cron) }
 
 // scheduleIDs returns a job's schedules in both releases.
 func (i Instance) scheduleIDs(job string) []string {
@@ -238,7 +239,7 @@ func (i Instance) scheduleIDs(job string) []string {
 // whyPaused is empty unless the owner wants no runs now. Due times then pass without being missed.
 func (i Instance) whyPaused() string {
 	switch s := i.Spec; {
-	case s.Phase == crdt.PhaseStopped || s.Replicas == 0:
+	case s.Phase == appspec.PhaseStopped || s.Replicas == 0:
 		return "the instance is stopped"
 	case len(s.HeldFor) > 0:
 		return "the instance is held until its secrets are set"
@@ -270,7 +271,7 @@ type dueTimes struct {
 }
 
 // findDue reads a job's schedule. The error means that this version cannot read it.
-func (w *worker) findDue(j crdt.Job, l ledger.Ledger) (d dueTimes, err error) {
+func (w *worker) findDue(j appspec.Job, l ledger.Ledger) (d dueTimes, err error) {
 	s, err := w.parseSchedule(j)
 	if err != nil {
 		return d, err
@@ -291,7 +292,7 @@ type parsedSchedule struct {
 	err      error
 }
 
-func (w *worker) parseSchedule(j crdt.Job) (*schedule.Schedule, error) {
+func (w *worker) parseSchedule(j appspec.Job) (*schedule.Schedule, error) {
 	p := w.parsed.Load()
 	if p == nil || p.id != scheduleID(j) {
 		p = &parsedSchedule{id: scheduleID(j)}

@@ -14,18 +14,19 @@ import (
 
 	"github.com/formthefog/formation/cmd/internal/node/replicas/jobs/ledger"
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/internal/testing/testtier"
 )
 
 const beforeDue = "2027-06-01T02:28:00Z"
 
-var nightly = crdt.Job{Cron: "30 2 * * *"}
+var nightly = appspec.Job{Cron: "30 2 * * *"}
 
 func TestAJobAtHalfPastTwoRunsOnceOnBothDaysOnWhichTheClocksChange(t *testing.T) {
 	testtier.NeedSlow(t)
 	for start, want := range map[string]string{"2027-03-28T00:00:00Z": "01:00/0", "2027-10-31T00:00:00Z": "00:30/0"} {
-		inSwarm(t, start, crdt.Job{Cron: "30 2 * * *", Zone: "Europe/Berlin"}, func(s *swarm) {
+		inSwarm(t, start, appspec.Job{Cron: "30 2 * * *", Zone: "Europe/Berlin"}, func(s *swarm) {
 			s.bootVM(1, 1)
 			s.runUntil("02:00:00")
 			s.expect("started", s.listStarted(), want)
@@ -76,7 +77,7 @@ func TestNoDueTimeRunsTwiceUnderRandomFaults(t *testing.T) {
 		seeds = 300
 	}
 	for seed := range seeds {
-		inSwarm(t, "2027-06-01T00:00:30Z", crdt.Job{Cron: "* * * * *"}, func(s *swarm) {
+		inSwarm(t, "2027-06-01T00:00:30Z", appspec.Job{Cron: "* * * * *"}, func(s *swarm) {
 			random, host := rand.New(rand.NewPCG(seed, 0)), 0
 			s.runUntil("00:00:45")
 			for minute := 1; minute <= 15; minute++ {
@@ -134,7 +135,7 @@ func TestRivalsStartOneRun(t *testing.T) {
 }
 
 func TestAPartitionFollowsTheContract(t *testing.T) {
-	for contract, want := range map[string]string{crdt.PartitionKeep: "02:30/0 02:30/1", crdt.PartitionStopMinority: "02:30/1", crdt.PartitionFence: "02:30/1"} {
+	for contract, want := range map[string]string{appspec.PartitionKeep: "02:30/0 02:30/1", appspec.PartitionStopMinority: "02:30/1", appspec.PartitionFence: "02:30/1"} {
 		inSwarm(t, beforeDue, nightly, func(s *swarm) {
 			s.bootVM(1, 1)
 			s.change(func() { s.spec.Partition, s.spec.Voters = contract, []stmt.Key{{1}, {2}, {3}} })
@@ -160,7 +161,7 @@ func TestASilentWitnessOnlyDelaysARun(t *testing.T) {
 }
 
 func TestAnOutageIsMadeUpForOnceAndReported(t *testing.T) {
-	inSwarm(t, "2027-06-01T00:05:00Z", crdt.Job{Cron: "*/10 * * * *"}, func(s *swarm) {
+	inSwarm(t, "2027-06-01T00:05:00Z", appspec.Job{Cron: "*/10 * * * *"}, func(s *swarm) {
 		s.runUntil("00:11:00")
 		s.change(func() { s.claims[0].Ready = false })
 		s.runUntil("00:55:00")
@@ -178,11 +179,13 @@ func TestAnOutageIsMadeUpForOnceAndReported(t *testing.T) {
 }
 
 func TestTimesThatTheOwnerDidNotWantAreNotMadeUpFor(t *testing.T) {
-	for name, pause := range map[string]func(*crdt.Spec){
-		"stopped":          func(s *crdt.Spec) { s.Phase = crdt.PhaseStopped },
-		"held":             func(s *crdt.Spec) { s.HeldFor = []string{"KEY"} },
-		"paused":           func(s *crdt.Spec) { s.JobsPaused = true },
-		"another schedule": func(s *crdt.Spec) { s.Jobs = map[string]crdt.Job{"j": {Cron: "@yearly", Command: []string{"1s", "0"}}} },
+	for name, pause := range map[string]func(*appspec.Spec){
+		"stopped": func(s *appspec.Spec) { s.Phase = appspec.PhaseStopped },
+		"held":    func(s *appspec.Spec) { s.HeldFor = []string{"KEY"} },
+		"paused":  func(s *appspec.Spec) { s.JobsPaused = true },
+		"another schedule": func(s *appspec.Spec) {
+			s.Jobs = map[string]appspec.Job{"j": {Cron: "@yearly", Command: []string{"1s", "0"}}}
+		},
 	} {
 		inSwarm(t, beforeDue, nightly, func(s *swarm) {
 			before := s.spec
@@ -198,7 +201,7 @@ func TestTimesThatTheOwnerDidNotWantAreNotMadeUpFor(t *testing.T) {
 }
 
 func TestClocksThatJumpRepeatNothingAndStopNothing(t *testing.T) {
-	inSwarm(t, "2027-06-01T00:05:00Z", crdt.Job{Cron: "*/10 * * * *"}, func(s *swarm) {
+	inSwarm(t, "2027-06-01T00:05:00Z", appspec.Job{Cron: "*/10 * * * *"}, func(s *swarm) {
 		setSkew := func(d time.Duration) { s.change(func() { s.nodes[0].skew = d }) }
 		s.runUntil("00:22:00")
 		setSkew(-15 * time.Minute)
@@ -213,7 +216,7 @@ func TestClocksThatJumpRepeatNothingAndStopNothing(t *testing.T) {
 }
 
 func TestRunsNeverOverlapAndEndAtTheirLimit(t *testing.T) {
-	inSwarm(t, "2027-06-01T00:09:00Z", crdt.Job{Cron: "*/10 * * * *", Command: []string{"1h", "0"}, Seconds: 22 * 60}, func(s *swarm) {
+	inSwarm(t, "2027-06-01T00:09:00Z", appspec.Job{Cron: "*/10 * * * *", Command: []string{"1h", "0"}, Seconds: 22 * 60}, func(s *swarm) {
 		s.runUntil("00:11:00")
 		if _, err := s.nodes[0].runner.Start(s.t.Context(), s.spec.ID, "j"); err == nil || !strings.Contains(err.Error(), "goes on") {
 			t.Errorf("a second run: %v", err)
@@ -226,7 +229,7 @@ func TestRunsNeverOverlapAndEndAtTheirLimit(t *testing.T) {
 }
 
 func TestScalingDownEndsOnlyTheRunOfTheRemovedReplica(t *testing.T) {
-	inSwarm(t, beforeDue, crdt.Job{Cron: "30,32 2 * * *", Command: []string{"20s", "0"}}, func(s *swarm) {
+	inSwarm(t, beforeDue, appspec.Job{Cron: "30,32 2 * * *", Command: []string{"20s", "0"}}, func(s *swarm) {
 		s.change(func() { s.claims[0].Ready = false })
 		s.bootVM(1, 1)
 		s.runUntil("02:30:10")
@@ -239,13 +242,13 @@ func TestScalingDownEndsOnlyTheRunOfTheRemovedReplica(t *testing.T) {
 }
 
 func TestAnUndoneReleaseKeepsItsOwnJobs(t *testing.T) {
-	inSwarm(t, beforeDue, crdt.Job{Cron: "30 2 * * *", FromPack: true}, func(s *swarm) {
+	inSwarm(t, beforeDue, appspec.Job{Cron: "30 2 * * *", FromPack: true}, func(s *swarm) {
 		s.runUntil("02:29:00")
 		s.change(func() {
 			before := s.spec
 			before.Pack = "bafkreigh2akiscaildcqabsyg3dfr6chu3fgpregiymsck7e7aqa4s52zy"
 			s.spec.Pack, s.claims[0].Pack = "next", before.Pack
-			s.spec.Jobs = map[string]crdt.Job{"new": {Cron: "* * * * *", Command: []string{"1s", "0"}, FromPack: true}}
+			s.spec.Jobs = map[string]appspec.Job{"new": {Cron: "* * * * *", Command: []string{"1s", "0"}, FromPack: true}}
 			if err := s.spec.SetFallback(&before, nil, time.Minute); err != nil {
 				t.Error(err)
 			}
@@ -256,7 +259,7 @@ func TestAnUndoneReleaseKeepsItsOwnJobs(t *testing.T) {
 }
 
 func TestAFormerHostKeepsTheOutputOfItsLastRuns(t *testing.T) {
-	inSwarm(t, beforeDue, crdt.Job{Cron: "@yearly", Command: []string{"1s", "3"}}, func(s *swarm) {
+	inSwarm(t, beforeDue, appspec.Job{Cron: "@yearly", Command: []string{"1s", "3"}}, func(s *swarm) {
 		var last string
 		for range ledger.MaxRuns + 3 {
 			r, err := s.nodes[0].runner.Start(s.t.Context(), s.spec.ID, "j")
@@ -302,9 +305,9 @@ func TestOnlyANodeWithAClaimIsBelieved(t *testing.T) {
 }
 
 func TestTasksAndConfidentialInstancesRunNoJobs(t *testing.T) {
-	jobs := map[string]crdt.Job{"j": nightly}
-	for _, s := range []crdt.Spec{
-		{Jobs: jobs, Env: map[string]string{"FORMATION_TASK": "run=a of=b created=1 secrets=0"}}, {Jobs: jobs, Grant: &crdt.Grant{}},
+	jobs := map[string]appspec.Job{"j": nightly}
+	for _, s := range []appspec.Spec{
+		{Jobs: jobs, Env: map[string]string{"FORMATION_TASK": "run=a of=b created=1 secrets=0"}}, {Jobs: jobs, Grant: &appspec.Grant{}},
 	} {
 		if HasJobs(&s) {
 			t.Errorf("%+v has jobs", s)
@@ -327,7 +330,7 @@ func FuzzReadMessage(f *testing.F) {
 
 func TestARestoreThatNeverGetsItsDataHoldsNoJobBack(t *testing.T) {
 	inSwarm(t, beforeDue, nightly, func(s *swarm) {
-		s.change(func() { s.spec.Restores = map[int]crdt.Restore{0: {ID: "upload"}} })
+		s.change(func() { s.spec.Restores = map[int]appspec.Restore{0: {ID: "upload"}} })
 		s.runUntil("02:31:00")
 		if s.listStarted() == "" {
 			t.Error("the job has not run")

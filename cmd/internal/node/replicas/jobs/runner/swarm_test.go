@@ -16,6 +16,7 @@ import (
 	"time"
 
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/fogvm/guestwire"
@@ -32,7 +33,7 @@ type swarm struct {
 	tasks sync.WaitGroup
 
 	mu      sync.Mutex
-	spec    crdt.Spec
+	spec    appspec.Spec
 	claims  []crdt.Claim
 	nodes   [3]*node
 	started []string // the true time and the slot of each command
@@ -58,7 +59,7 @@ type vm struct {
 }
 
 // inSwarm begins at an RFC 3339 time, with slot 0 on node 0.
-func inSwarm(t *testing.T, start string, job crdt.Job, do func(*swarm)) {
+func inSwarm(t *testing.T, start string, job appspec.Job, do func(*swarm)) {
 	dir := t.TempDir()
 	synctest.Test(t, func(t *testing.T) {
 		at, err := time.Parse(time.RFC3339, start)
@@ -68,8 +69,8 @@ func inSwarm(t *testing.T, start string, job crdt.Job, do func(*swarm)) {
 		if job.Command == nil {
 			job.Command = []string{"3s", "0"}
 		}
-		s := &swarm{t: t, dir: dir, epoch: time.Until(at), spec: crdt.Spec{
-			ID: strings.Repeat("a", 32), Name: "web", Replicas: 2, Phase: crdt.PhaseRunning, Jobs: map[string]crdt.Job{"j": job},
+		s := &swarm{t: t, dir: dir, epoch: time.Until(at), spec: appspec.Spec{
+			ID: strings.Repeat("a", 32), Name: "web", Replicas: 2, Phase: appspec.PhaseRunning, Jobs: map[string]appspec.Job{"j": job},
 		}}
 		for n := range s.nodes {
 			s.nodes[n] = &node{key: stmt.Key{byte(n + 1)}, vms: map[int]*vm{}}
@@ -120,7 +121,7 @@ func (s *swarm) describe(n *node) Instance {
 	}
 	w := plan.World{
 		Claims: map[string][]crdt.Claim{s.spec.ID: slices.Clone(claims)}, Dead: map[stmt.Key]time.Duration{},
-		MayRun: func(*crdt.Spec, stmt.Key) bool { return true },
+		MayRun: func(*appspec.Spec, stmt.Key) bool { return true },
 	}
 	for _, o := range s.nodes {
 		w.Nodes = append(w.Nodes, crdt.Node{Key: o.key, Labels: map[string]string{plan.JobsLabel: plan.JobsRun}, Total: crdt.Resources{CPUs: 8, Memory: 1 << 36, Disk: 1 << 40}})

@@ -16,6 +16,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/protocol/jobspec"
 	"github.com/formthefog/formation/cmd/internal/protocol/text/phrase"
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/fogvm/guestwire"
 	"github.com/formthefog/formation/internal/clip"
@@ -168,7 +169,7 @@ func (w *worker) startRun(ctx context.Context, i Instance, r ledger.Run) (ledger
 	return ledger.Run{}, err
 }
 
-func limitOf(j crdt.Job) uint64 {
+func limitOf(j appspec.Job) uint64 {
 	return min(cmp.Or(j.Seconds, run.DefaultJobTimeout), run.MaxJobTimeout)
 }
 

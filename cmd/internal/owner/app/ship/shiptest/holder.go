@@ -13,6 +13,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/protocol/api"
 	"github.com/formthefog/formation/cmd/internal/protocol/history"
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/internal/testing/testwait"
@@ -26,7 +27,7 @@ func (g holderGuests) Checkpoint(context.Context, stmt.Key, string, api.Checkpoi
 }
 
 // Spec returns the instance's current spec.
-func (h *Holder) Spec() crdt.Spec {
+func (h *Holder) Spec() appspec.Spec {
 	s, _ := h.State.View().Instance(h.ID)
 	return s
 }

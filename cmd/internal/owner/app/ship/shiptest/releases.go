@@ -9,6 +9,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/owner/conn/client/clienttest"
 	"github.com/formthefog/formation/cmd/internal/protocol/api"
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 )
 
 // BecomeReady makes the latest release ready.
@@ -18,7 +19,7 @@ func (r *Releases) BecomeReady() { r.Claim(r.Spec(), crdt.ReleaseState{}) }
 type Releases struct {
 	*clienttest.Node
 	Client *client.Client
-	First  crdt.Spec
+	First  appspec.Spec
 }
 
 // NewReleases ships the first release, with the password "old". It also makes the test parallel.
@@ -38,7 +39,7 @@ func Password(value string) []edit.Secret {
 }
 
 // Spec returns the instance's current spec.
-func (r *Releases) Spec() crdt.Spec { return r.Instances()[0] }
+func (r *Releases) Spec() appspec.Spec { return r.Instances()[0] }
 
 // Instance reads the instance through the API.
 func (r *Releases) Instance() api.Instance {
@@ -52,13 +53,13 @@ func (r *Releases) Ship(files string, request ship.Request) {
 }
 
 // Claim makes the node report a ready replica of a spec.
-func (r *Releases) Claim(runs crdt.Spec, state crdt.ReleaseState) {
+func (r *Releases) Claim(runs appspec.Spec, state crdt.ReleaseState) {
 	must(r.T, r.State.SetClaims(r.T.Context(), []crdt.Claim{{Instance: runs.ID, Generation: 1, Phase: crdt.ClaimRunning, Ready: true,
 		Pack: runs.Pack, SpecGeneration: runs.Generation, Release: state}}))
 }
 
 // ShipBroken ships a release with another password, which the node undoes.
-func (r *Releases) ShipBroken() crdt.Spec {
+func (r *Releases) ShipBroken() appspec.Spec {
 	r.Ship("broken", ship.Request{Secrets: Password("wrong")})
 	r.Claim(r.First, crdt.ReleaseState{Trial: r.Spec().Fallback.From, Undone: "it exits"})
 	return r.Spec()

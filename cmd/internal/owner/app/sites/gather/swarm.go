@@ -11,7 +11,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/protocol/nodelabel"
 	"github.com/formthefog/formation/cmd/internal/protocol/text/progress"
 	"github.com/formthefog/formation/cmd/internal/protocol/text/usererr"
-	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/crdt/stmt"
 )
@@ -43,7 +43,7 @@ func (s *swarmSource) List(ctx context.Context) (out []Ingress, err error) {
 	if err != nil {
 		return nil, err
 	}
-	spec := crdt.Spec{ID: s.i.ID, Owner: s.i.Owner}
+	spec := appspec.Spec{ID: s.i.ID, Owner: s.i.Owner}
 	nodes = slices.DeleteFunc(nodes, func(n api.Node) bool {
 		return n.Labels[nodelabel.Ingress] == "" || !plan.ServesSite(n.Labels, &spec)
 	})

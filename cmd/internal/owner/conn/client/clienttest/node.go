@@ -25,6 +25,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/protocol/api"
 	"github.com/formthefog/formation/cmd/internal/protocol/history"
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/authors"
 	"github.com/formthefog/formation/crdt/statesync"
 	"github.com/formthefog/formation/crdt/stmt"
@@ -179,7 +180,7 @@ func (n *Node) DropStreams() {
 }
 
 // Status and the methods up to Self answer the API from the Node's fields.
-func (n *Node) Status(*crdt.View, crdt.Spec) (word, reason string, code codes.Code) {
+func (n *Node) Status(*crdt.View, appspec.Spec) (word, reason string, code codes.Code) {
 	code, _ = n.Code.Load().(codes.Code)
 	return n.StatusWord.Load().(string), "", code
 }
@@ -235,7 +236,7 @@ func (n *Node) AddInstance(name string) api.Instance {
 	n.T.Helper()
 	au, err := authors.New(OwnerKey, Network, n.State.OwnerStatements(stmt.KeyOf(OwnerKey)))
 	must(n.T, err)
-	id, raws, err := au.Create(crdt.Spec{Name: name, Pack: SomePack, Replicas: 1})
+	id, raws, err := au.Create(appspec.Spec{Name: name, Pack: SomePack, Replicas: 1})
 	must(n.T, err)
 	_, err = n.State.Submit(n.T.Context(), raws...)
 	must(n.T, err)
@@ -289,4 +290,4 @@ func (n *Node) DialAs(key ed25519.PrivateKey) *client.Client {
 }
 
 // Instances returns the owner's specs.
-func (n *Node) Instances() []crdt.Spec { return n.State.View().InstancesOf(stmt.KeyOf(OwnerKey)) }
+func (n *Node) Instances() []appspec.Spec { return n.State.View().InstancesOf(stmt.KeyOf(OwnerKey)) }

@@ -11,6 +11,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/protocol/api"
 	"github.com/formthefog/formation/cmd/internal/protocol/siteurls"
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/internal/codes"
@@ -120,7 +121,7 @@ func (n *node) DeviceStatements(owner stmt.Key) [][]byte {
 }
 
 func (n *node) ClaimStatements(instance string) [][]byte {
-	id, err := crdt.ParseDocID(instance)
+	id, err := appspec.ParseDocID(instance)
 	if err != nil {
 		return nil // no instance has such an ID
 	}
@@ -132,12 +133,12 @@ func (n *node) ClaimStatements(instance string) [][]byte {
 func (n *node) Omitted(string) []crdt.Omission     { return nil }
 func (n *node) Equivocations() []crdt.Equivocation { return nil }
 
-func (n *node) Status(v *crdt.View, s crdt.Spec) (word, reason string, code codes.Code) {
+func (n *node) Status(v *crdt.View, s appspec.Spec) (word, reason string, code codes.Code) {
 	n.statuses.Add(1)
 	return plan.StatusWithCode(n.worlds.Of(v), &s)
 }
 
-func (n *node) Explain(*crdt.View, crdt.Spec) api.Explain {
+func (n *node) Explain(*crdt.View, appspec.Spec) api.Explain {
 	return api.Explain{Eligible: []api.ExplainNode{}, Excluded: []api.ExplainNode{}, Slots: []api.ExplainSlot{}}
 }
 

@@ -25,6 +25,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/protocol/api"
 	"github.com/formthefog/formation/cmd/internal/protocol/config"
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/authors"
 	"github.com/formthefog/formation/crdt/place"
 	"github.com/formthefog/formation/crdt/place/plan"
@@ -121,14 +122,14 @@ func ingressConfig() config.Config {
 	return config.Config{Ingress: true, IngressDomain: []string{"apps.example"}, IngressHTTPS: ":443"}
 }
 
-func (s *Swarm) addApp(n int) crdt.Spec {
+func (s *Swarm) addApp(n int) appspec.Spec {
 	if n%crdt.MaxInstances == 0 {
 		author, err := authors.New(ownerKey(len(s.authors)), network, nil)
 		s.must(err)
 		s.authors = append(s.authors, author)
 	}
-	id, raws, err := s.authors[n/crdt.MaxInstances].Create(crdt.Spec{
-		Name: AppName(n), Pack: pack, Replicas: 1, Phase: crdt.PhaseRunning, VCPU: 1, MemoryBytes: 512 << 20, DiskBytes: 1 << 30, Expose: []string{"8080/tcp public"},
+	id, raws, err := s.authors[n/crdt.MaxInstances].Create(appspec.Spec{
+		Name: AppName(n), Pack: pack, Replicas: 1, Phase: appspec.PhaseRunning, VCPU: 1, MemoryBytes: 512 << 20, DiskBytes: 1 << 30, Expose: []string{"8080/tcp public"},
 	})
 	s.must(err)
 	_, err = s.node.Submit(context.Background(), raws...)
@@ -190,7 +191,7 @@ func (s *Swarm) NodeOf(app int) int {
 }
 
 // ChangeApp signs a change to the spec of Apps[app].
-func (s *Swarm) ChangeApp(app int, change func(*crdt.Spec)) {
+func (s *Swarm) ChangeApp(app int, change func(*appspec.Spec)) {
 	s.t.Helper()
 	raws, err := s.authors[app/crdt.MaxInstances].Set(s.Apps[app], change)
 	s.must(err)

@@ -14,7 +14,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/owner/front/console/route"
 	"github.com/formthefog/formation/cmd/internal/protocol/api"
 	"github.com/formthefog/formation/cmd/internal/protocol/text/usererr"
-	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/stmt"
 )
 
@@ -50,8 +50,8 @@ type ScaleRequest struct {
 }
 
 func (r ScaleRequest) check(i api.Instance) error {
-	if r.Replicas < 1 || r.Replicas > crdt.MaxReplicas {
-		return usererr.Errorf(api.ExitUsage, "%d is not a number of replicas between 1 and %d", r.Replicas, crdt.MaxReplicas).
+	if r.Replicas < 1 || r.Replicas > appspec.MaxReplicas {
+		return usererr.Errorf(api.ExitUsage, "%d is not a number of replicas between 1 and %d", r.Replicas, appspec.MaxReplicas).
 			Hint("to run no replicas: {form stop %s}", i.Name)
 	}
 	return nil

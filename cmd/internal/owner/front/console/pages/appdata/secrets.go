@@ -14,6 +14,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/protocol/text/phrase"
 	"github.com/formthefog/formation/cmd/internal/protocol/text/progress"
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/internal/lists"
 	storerun "github.com/formthefog/formation/store/run"
 )
@@ -48,7 +49,7 @@ func listSecrets(ctx context.Context, c *client.Client, i api.Instance, _ Reques
 			shown.About = about
 		}
 		switch s.Name {
-		case crdt.BackupsSecret: // the schedule has its own card
+		case appspec.BackupsSecret: // the schedule has its own card
 		case sitepass.SecretName:
 			out.Password = &shown
 		default:

@@ -16,7 +16,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/owner/front/console/route"
 	"github.com/formthefog/formation/cmd/internal/owner/pack/packer"
 	"github.com/formthefog/formation/cmd/internal/protocol/api"
-	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/store"
 	"github.com/formthefog/formation/store/run"
 )
@@ -141,8 +141,8 @@ func TestMistakesInOptionsNameTheirFlagAndNoSecret(t *testing.T) {
 
 func TestFewerReplicasAndChangedVolumesAreLosses(t *testing.T) {
 	for want, p := range map[string]*ship.Plan{
-		"": {Before: crdt.Spec{Replicas: 1}, After: crdt.Spec{Replicas: 2}},
-		"db loses 2 replicas, and the data that only they have.":                                     {Before: crdt.Spec{Replicas: 3}, After: crdt.Spec{Replicas: 1}},
+		"": {Before: appspec.Spec{Replicas: 1}, After: appspec.Spec{Replicas: 2}},
+		"db loses 2 replicas, and the data that only they have.":                                     {Before: appspec.Spec{Replicas: 3}, After: appspec.Spec{Replicas: 1}},
 		"db can no longer see the data in its volume /data.":                                         {LeftVolumes: []string{"/data"}},
 		"If /data was a volume before, its data of that time hides what db has written there since.": {CoveredFolders: []string{"/data"}},
 	} {

@@ -16,7 +16,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/owner/project/deploy"
 	"github.com/formthefog/formation/cmd/internal/protocol/api"
 	"github.com/formthefog/formation/cmd/internal/protocol/text/usererr"
-	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/store/run"
 )
 
@@ -75,8 +75,8 @@ func toggle(to *bool) func(string) error {
 
 func parseReplicas(value string) (int, error) {
 	n, err := strconv.Atoi(value)
-	if err != nil || n < 1 || n > crdt.MaxReplicas {
-		return 0, fmt.Errorf("it is not a number between 1 and %d", crdt.MaxReplicas)
+	if err != nil || n < 1 || n > appspec.MaxReplicas {
+		return 0, fmt.Errorf("it is not a number between 1 and %d", appspec.MaxReplicas)
 	}
 	return n, nil
 }
@@ -109,8 +109,8 @@ func readShipFlags(flags []Flag, secrets []Secret) (build packer.Request, r ship
 }
 
 func readSecrets(given []Secret) (out []edit.Secret, err error) {
-	if len(given) > crdt.MaxSecrets {
-		return nil, usererr.Errorf(api.ExitUsage, "%d secrets; an instance has at most %d", len(given), crdt.MaxSecrets)
+	if len(given) > appspec.MaxSecrets {
+		return nil, usererr.Errorf(api.ExitUsage, "%d secrets; an instance has at most %d", len(given), appspec.MaxSecrets)
 	}
 	for _, s := range given {
 		switch err := edit.CheckSecret(s.Name, []byte(s.Value), s.Env); {

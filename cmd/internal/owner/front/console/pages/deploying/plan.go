@@ -15,6 +15,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/protocol/text/phrase"
 	"github.com/formthefog/formation/cmd/internal/protocol/text/progress"
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/crdt/reach"
 	"github.com/formthefog/formation/internal/lists"
@@ -100,7 +101,7 @@ func listLosses(p *ship.Plan) (losses []string) {
 	return losses
 }
 
-func predictURLs(ctx context.Context, c *client.Client, spec crdt.Spec) (urls []string, err error) {
+func predictURLs(ctx context.Context, c *client.Client, spec appspec.Spec) (urls []string, err error) {
 	if len(reach.IngressPorts(&spec)) == 0 {
 		return nil, nil
 	}
@@ -117,7 +118,7 @@ func predictURLs(ctx context.Context, c *client.Client, spec crdt.Spec) (urls []
 	}
 	records := lists.Map(nodes, func(n api.Node) crdt.Node { return crdt.Node{Key: n.Key, Labels: n.Labels, Addrs: n.Addrs} })
 	zone := self.Network.Settings().Full().Zone
-	for _, u := range siteurls.OfSpecs(func() []crdt.Spec { return []crdt.Spec{spec} }, records, zone)[spec.ID] {
+	for _, u := range siteurls.OfSpecs(func() []appspec.Spec { return []appspec.Spec{spec} }, records, zone)[spec.ID] {
 		urls = append(urls, u.URL)
 	}
 	if len(urls) == 0 {

@@ -14,7 +14,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/protocol/appinfo"
 	"github.com/formthefog/formation/cmd/internal/protocol/jobspec"
 	"github.com/formthefog/formation/cmd/internal/protocol/text/phrase"
-	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/reach"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/crdt/variable"
@@ -33,7 +33,7 @@ type Setting struct {
 
 // release is a spec with its pack. The spec is zero before an instance exists. root may be nil.
 type release struct {
-	crdt.Spec
+	appspec.Spec
 	root *store.Root
 }
 

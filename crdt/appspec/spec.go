@@ -1,4 +1,9 @@
-package crdt
+// Package appspec defines what an owner wants of an instance, and how each value is signed.
+//
+// A spec is a flat document of keys, so that two devices can set different ones at once. The names and encodings of the
+// keys never change. A value that this version cannot read counts as absent, and is kept. The package is pure, and does
+// not merge; package crdt does.
+package appspec
 
 import (
 	"fmt"
@@ -183,7 +188,7 @@ func isValidDiskName(s string) bool {
 		return s == "" || stmt.IsLabel(s)
 	}
 	n, err := strconv.ParseUint(count, 10, 64)
-	return stmt.IsLabel(name) && err == nil && isValidCounter(n) && strconv.FormatUint(n, 10) == count
+	return stmt.IsLabel(name) && err == nil && IsValidCounter(n) && strconv.FormatUint(n, 10) == count
 }
 
 // Limits of the values of a spec. A value over its limit, or of the wrong type, reads as absent on
@@ -203,8 +208,8 @@ const (
 	// MaxWord is the most bytes of a region, a partition contract, a GPU, a label key or a label
 	// value.
 	MaxWord = 63
-	// maxCounter is the largest counter; JSON can still represent the next one.
-	maxCounter = 1<<53 - 1
+	// MaxCounter is the largest counter; JSON can still represent the next one.
+	MaxCounter = 1<<53 - 1
 )
 
 func isValidPack(s string) bool     { return s == "" || stmt.IsCID(s) }
@@ -213,9 +218,9 @@ func isValidSlot(n int) bool        { return n >= 0 && n < MaxReplicas }
 func isValidVCPU(n int) bool        { return n >= 0 && n <= MaxVCPU }
 func isValidMemory(n uint64) bool   { return n <= MaxMemory }
 func isValidDisk(n uint64) bool     { return n <= MaxDisk }
-func isValidCounter(n uint64) bool  { return n <= maxCounter }
-func isValidWord(s string) bool     { return len(s) <= MaxWord }
-func isValidLabel(k, v string) bool { return k != "" && isValidWord(k) && isValidWord(v) }
+func IsValidCounter(n uint64) bool  { return n <= MaxCounter }
+func IsValidWord(s string) bool     { return len(s) <= MaxWord }
+func isValidLabel(k, v string) bool { return k != "" && IsValidWord(k) && IsValidWord(v) }
 func anyValue[T any](T) bool        { return true }
 func isValidVoters(v []stmt.Key) bool {
 	return len(v)%2 == 1 && len(v) <= MaxVoters && len(lists.Unique(v)) == len(v) && !slices.Contains(v, stmt.Key{})
@@ -251,7 +256,7 @@ func readStruct[T any](raw []byte) (v T, err error) {
 	return v, err
 }
 
-func readKeys(raw []byte) (list []stmt.Key, err error) {
+func ReadKeys(raw []byte) (list []stmt.Key, err error) {
 	err = stmt.Elements(raw, func(v []byte) error {
 		list = append(list, stmt.Key{})
 		return list[len(list)-1].UnmarshalCBOR(v)
@@ -259,54 +264,54 @@ func readKeys(raw []byte) (list []stmt.Key, err error) {
 	return list, err
 }
 
-// validate returns an error for a spec that an Author must not sign.
-func (s *Spec) validate() error {
+// Validate returns an error for a spec that an Author must not sign.
+func (s *Spec) Validate() error {
 	switch {
 	case !stmt.IsLabel(s.Name):
-		return fmt.Errorf("%w: name %.80q is not a DNS label", ErrInvalid, s.Name)
+		return fmt.Errorf("%w: name %.80q is not a DNS label", stmt.ErrInvalid, s.Name)
 	case !isValidPack(s.Pack):
-		return fmt.Errorf("%w: pack %.140q is not a CID", ErrInvalid, s.Pack)
+		return fmt.Errorf("%w: pack %.140q is not a CID", stmt.ErrInvalid, s.Pack)
 	case !isValidReplicas(s.Replicas):
-		return fmt.Errorf("%w: %d replicas (0 to %d)", ErrInvalid, s.Replicas, MaxReplicas)
+		return fmt.Errorf("%w: %d replicas (0 to %d)", stmt.ErrInvalid, s.Replicas, MaxReplicas)
 	case !isValidVCPU(s.VCPU):
-		return fmt.Errorf("%w: %d vCPUs (at most %d)", ErrInvalid, s.VCPU, MaxVCPU)
+		return fmt.Errorf("%w: %d vCPUs (at most %d)", stmt.ErrInvalid, s.VCPU, MaxVCPU)
 	case !isValidMemory(s.MemoryBytes):
-		return fmt.Errorf("%w: %d bytes of memory (at most %d)", ErrInvalid, s.MemoryBytes, uint64(MaxMemory))
+		return fmt.Errorf("%w: %d bytes of memory (at most %d)", stmt.ErrInvalid, s.MemoryBytes, uint64(MaxMemory))
 	case !isValidDisk(s.DiskBytes):
-		return fmt.Errorf("%w: %d bytes of disk (at most %d)", ErrInvalid, s.DiskBytes, uint64(MaxDisk))
+		return fmt.Errorf("%w: %d bytes of disk (at most %d)", stmt.ErrInvalid, s.DiskBytes, uint64(MaxDisk))
 	case !isValidDiskName(s.Disk):
-		return fmt.Errorf("%w: %.100q is not a disk name (a DNS label, optionally followed by a dot and a number)", ErrInvalid, s.Disk)
+		return fmt.Errorf("%w: %.100q is not a disk name (a DNS label, optionally followed by a dot and a number)", stmt.ErrInvalid, s.Disk)
 	case len(s.Voters) > 0 && !isValidVoters(s.Voters):
-		return fmt.Errorf("%w: %d voters (an odd number of different nodes, at most %d)", ErrInvalid, len(s.Voters), MaxVoters)
+		return fmt.Errorf("%w: %d voters (an odd number of different nodes, at most %d)", stmt.ErrInvalid, len(s.Voters), MaxVoters)
 	case len(s.Voters) == 0 && (s.Partition == PartitionStopMinority || s.Partition == PartitionFence):
-		return fmt.Errorf("%w: partition contract %s without voters", ErrInvalid, s.Partition)
+		return fmt.Errorf("%w: partition contract %s without voters", stmt.ErrInvalid, s.Partition)
 	case len(s.Operators) > MaxHosts || len(s.Leaving) > MaxHosts:
-		return fmt.Errorf("%w: %d hosts and %d that leave (at most %d each)", ErrInvalid, len(s.Operators), len(s.Leaving), MaxHosts)
-	case !isValidCounter(s.Term):
-		return fmt.Errorf("%w: term %d", ErrInvalid, s.Term)
-	case !isValidCounter(s.Restart) || !isValidCounter(s.Recreate):
-		return fmt.Errorf("%w: restart %d, recreate %d", ErrInvalid, s.Restart, s.Recreate)
-	case !isValidWord(s.Region) || !isValidWord(s.Partition) || !isValidWord(s.GPU):
-		return fmt.Errorf("%w: region, partition or GPU of more than %d bytes", ErrInvalid, MaxWord)
+		return fmt.Errorf("%w: %d hosts and %d that leave (at most %d each)", stmt.ErrInvalid, len(s.Operators), len(s.Leaving), MaxHosts)
+	case !IsValidCounter(s.Term):
+		return fmt.Errorf("%w: term %d", stmt.ErrInvalid, s.Term)
+	case !IsValidCounter(s.Restart) || !IsValidCounter(s.Recreate):
+		return fmt.Errorf("%w: restart %d, recreate %d", stmt.ErrInvalid, s.Restart, s.Recreate)
+	case !IsValidWord(s.Region) || !IsValidWord(s.Partition) || !IsValidWord(s.GPU):
+		return fmt.Errorf("%w: region, partition or GPU of more than %d bytes", stmt.ErrInvalid, MaxWord)
 	case !isValidReplicate(s.Replicate):
-		return fmt.Errorf("%w: replicate %.80q (sync, strict, async or off)", ErrInvalid, s.Replicate)
+		return fmt.Errorf("%w: replicate %.80q (sync, strict, async or off)", stmt.ErrInvalid, s.Replicate)
 	case !isValidCopies(s.Copies):
-		return fmt.Errorf("%w: %d copies (%d to %d)", ErrInvalid, s.Copies, MinCopies, MaxCopies)
+		return fmt.Errorf("%w: %d copies (%d to %d)", stmt.ErrInvalid, s.Copies, MinCopies, MaxCopies)
 	case !isValidHold(s.HeldFor):
-		return fmt.Errorf("%w: held for the secrets %.80q", ErrInvalid, s.HeldFor)
+		return fmt.Errorf("%w: held for the secrets %.80q", stmt.ErrInvalid, s.HeldFor)
 	case s.Phase != "" && s.Phase != PhaseRunning && s.Phase != PhaseStopped:
-		return fmt.Errorf("%w: phase %q", ErrInvalid, s.Phase)
+		return fmt.Errorf("%w: phase %q", stmt.ErrInvalid, s.Phase)
 	}
 	for k, v := range s.Labels { // any order: one is enough
 		if !isValidLabel(k, v) {
-			return fmt.Errorf("%w: label %.80q: key or value missing or of more than %d bytes", ErrInvalid, k, MaxWord)
+			return fmt.Errorf("%w: label %.80q: key or value missing or of more than %d bytes", stmt.ErrInvalid, k, MaxWord)
 		}
 	}
 	return nil
 }
 
-// clone returns a copy that shares nothing that a caller may modify.
-func (s *Spec) clone() Spec {
+// Clone returns a copy that shares nothing that a caller may modify.
+func (s *Spec) Clone() Spec {
 	c := *s
 	c.Env, c.Labels, c.Unknown = maps.Clone(s.Env), maps.Clone(s.Labels), maps.Clone(s.Unknown)
 	c.Delegates, c.Leaving, c.PackProofs = slices.Clone(s.Delegates), slices.Clone(s.Leaving), slices.Clone(s.PackProofs)
@@ -316,4 +321,11 @@ func (s *Spec) clone() Spec {
 	c.Domains, c.Needs, c.KitKeys = slices.Clone(s.Domains), slices.Clone(s.Needs), slices.Clone(s.KitKeys)
 	c.Build, c.Networks = slices.Clone(s.Build), slices.Clone(s.Networks)
 	return c
+}
+
+// Turns tells how often the owner has changed three protections of an instance.
+type Turns struct {
+	Fence    uint32 `cbor:"fence,omitempty"`
+	Hosts    uint32 `cbor:"hosts,omitempty"`
+	Password uint32 `cbor:"password,omitempty"` // was added or removed
 }

@@ -1,4 +1,4 @@
-package crdt
+package appspec
 
 const keyReservation = "reservation"
 

@@ -1,12 +1,10 @@
-package crdt
+package appspec
 
 import (
 	"bytes"
-	"encoding/base64"
 	"fmt"
 	"slices"
 
-	"github.com/formthefog/formation/crdt/instancekey"
 	"github.com/formthefog/formation/crdt/stmt"
 )
 
@@ -95,12 +93,12 @@ func readGrant(raw []byte) (*Grant, error) {
 		return nil, err
 	}
 	if again, err := stmt.Marshal(g); err != nil || !bytes.Equal(again, raw) {
-		return nil, fmt.Errorf("%w: a grant with unknown fields", ErrInvalid)
+		return nil, fmt.Errorf("%w: a grant with unknown fields", stmt.ErrInvalid)
 	}
 	return g, nil
 }
 
-func (g *Grant) isValid() bool { return !g.Key.IsZero() && isValidCounter(g.Time) }
+func (g *Grant) isValid() bool { return !g.Key.IsZero() && IsValidCounter(g.Time) }
 
 func (d *differ) diffGrant(old, now *Grant) {
 	if now == nil || now.String() == old.String() {
@@ -112,68 +110,15 @@ func (d *differ) diffGrant(old, now *Grant) {
 	}
 }
 
-// checkGrantStays returns an error if a change would expose an instance's data, or lock it away.
-func checkGrantStays(old, now *Spec) error {
+// CheckGrantStays returns an error if a change would expose an instance's data, or lock it away.
+func CheckGrantStays(old, now *Spec) error {
 	switch {
 	case old.IsConfidential() != now.IsConfidential(), (old.Grant == nil) != (now.Grant == nil):
-		return fmt.Errorf("%w: an instance is confidential from its creation, or never", ErrInvalid)
+		return fmt.Errorf("%w: an instance is confidential from its creation, or never", stmt.ErrInvalid)
 	case old.Grant != nil && old.Grant.Key != now.Grant.Key:
-		return fmt.Errorf("%w: the key of a confidential instance cannot change", ErrInvalid)
+		return fmt.Errorf("%w: the key of a confidential instance cannot change", stmt.ErrInvalid)
 	case old.Grant != nil && old.Grant.Simulated != now.Grant.Simulated:
-		return fmt.Errorf("%w: an instance accepts simulated processors from its creation, or never", ErrInvalid)
+		return fmt.Errorf("%w: an instance accepts simulated processors from its creation, or never", stmt.ErrInvalid)
 	}
 	return nil
-}
-
-// checkRecipients keeps the secrets of a confidential instance from its nodes.
-func checkRecipients(spec *Spec, b *secretBody) error {
-	if !spec.IsConfidential() || b.Gone || b.Name == BackupsSecret || spec.Grant != nil && slices.Equal(b.To, []stmt.Key{spec.Grant.Key}) {
-		return nil
-	}
-	return fmt.Errorf("%w: a secret of a confidential instance is encrypted to that instance's key, and to no node", ErrInvalid)
-}
-
-// dropUnprovenKeys removes the mesh keys that a confidential guest has not signed. Otherwise its host could
-// take its place on the mesh.
-func (iv *instView) dropUnprovenKeys() {
-	if !iv.spec.IsConfidential() {
-		return
-	}
-	for i := range iv.claims {
-		c := &iv.claims[i]
-		proof, err := base64.RawStdEncoding.DecodeString(c.MeshKeyProof)
-		if err != nil || iv.spec.Grant == nil || !instancekey.IsMeshKeyProven(iv.spec.Grant.Key, c.Slot, c.MeshKey, proof) {
-			c.MeshKey, c.MeshKeyProof = "", ""
-		}
-		c.Release.NextKey = ""
-	}
-}
-
-// claimText is a text that older claims lack. It reads a value of another type as none; see claimCode.
-type claimText string
-
-// UnmarshalCBOR implements cbor.Unmarshaler.
-func (p *claimText) UnmarshalCBOR(b []byte) error {
-	if stmt.Unmarshal(b, (*string)(p)) != nil {
-		*p = ""
-	}
-	return nil
-}
-
-// GrantStatements returns the statements from which a confidential guest learns what the owner orders for an
-// instance, and whether nodes may run it. They are ChainStatements without claims, the secrets, the
-// revocations of nodes, and the admissions of nodes with the vouches for them. It returns nil for an unknown
-// instance. Do not modify the byte slices.
-func (s *State) GrantStatements(id DocID, nodes []stmt.Key) [][]byte {
-	chain := s.ChainStatements(id, func(Claim) bool { return false })
-	if chain == nil {
-		return nil
-	}
-	vouches, signers := s.vouchStatements([]DocID{id}, nodes)
-	who := sortedKeys(slices.Concat(nodes, signers))
-	var members [][]byte
-	for _, key := range who {
-		members = append(members, s.members.statementsAbout(key)...)
-	}
-	return slices.Concat(chain, members, s.members.nodeRevocations(who), vouches, s.secretStatements(id))
 }

@@ -1,4 +1,4 @@
-package crdt
+package appspec
 
 // Backups is the public part of an instance's schedule of backups. The zero value means none. Nodes act
 // on the secret BackupsSecret, which repeats it beside the place: a delegate can change a spec, but no secret.
@@ -14,7 +14,7 @@ const BackupsSecret = "formation.backups"
 const keyBackups = "backups"
 
 func (b Backups) isValid() bool {
-	return b.Seconds > 0 && b.Seconds < 1<<32 && isValidWord(b.Keep)
+	return b.Seconds > 0 && b.Seconds < 1<<32 && IsValidWord(b.Keep)
 }
 
 func (d *differ) diffBackups(old, now Backups) {

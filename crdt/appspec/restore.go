@@ -1,4 +1,4 @@
-package crdt
+package appspec
 
 import (
 	"crypto/sha256"
@@ -30,19 +30,13 @@ func (r Restore) Tag() uint64 { return hashToTag(r.ID) }
 
 func hashToTag(text string) uint64 {
 	sum := sha256.Sum256([]byte(text))
-	return binary.BigEndian.Uint64(sum[:])&maxCounter | 1
-}
-
-// AwaitsRestore reports whether the spec names a restore that the replica of a claim has not finished.
-func (s *Spec) AwaitsRestore(c *Claim) bool {
-	r, named := s.Restores[c.Slot]
-	return named && c.Release.Restored != r.Tag()
+	return binary.BigEndian.Uint64(sum[:])&MaxCounter | 1
 }
 
 // RestoreFloor returns the Takeover.Floor of a slot while its restore replaces lost data, and otherwise 0.
 func (s *Spec) RestoreFloor(slot int) uint64 {
 	if order := s.Takeovers[slot]; order.Restore != "" && order.Restore == s.Restores[slot].ID {
-		return min(order.Floor, MaxGeneration)
+		return min(order.Floor, MaxCounter)
 	}
 	return 0
 }

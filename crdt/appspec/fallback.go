@@ -1,6 +1,7 @@
-package crdt
+package appspec
 
 import (
+	"bytes"
 	"cmp"
 	"crypto/sha256"
 	"encoding/binary"
@@ -61,8 +62,8 @@ const MaxReadyWithin = 24 * time.Hour
 func (f *Fallback) Within() time.Duration { return time.Duration(f.Seconds) * time.Second }
 
 func (f *Fallback) isValid() bool {
-	return f.From > 0 && isValidCounter(f.From) && f.Seconds > 0 && f.Seconds <= uint64(MaxReadyWithin/time.Second) &&
-		stmt.IsCID(f.Pack) && isValidDiskName(f.Disk) && isValidCounter(f.Restart) && isValidCounter(f.Recreate) &&
+	return f.From > 0 && IsValidCounter(f.From) && f.Seconds > 0 && f.Seconds <= uint64(MaxReadyWithin/time.Second) &&
+		stmt.IsCID(f.Pack) && isValidDiskName(f.Disk) && IsValidCounter(f.Restart) && IsValidCounter(f.Recreate) &&
 		isValidVCPU(f.VCPU) && isValidMemory(f.MemoryBytes) && isValidDisk(f.DiskBytes) &&
 		!slices.ContainsFunc(f.Secrets, func(s FormerSecret) bool {
 			return !SecretName(s.Name) || len(s.Sum) != 0 && len(s.Sum) != sha256.Size
@@ -80,7 +81,7 @@ func (s *Spec) ReleaseID() uint64 {
 	if s.HasCopies() {
 		fmt.Fprint(h, " copies")
 	}
-	return binary.BigEndian.Uint64(h.Sum(nil)) & maxCounter
+	return binary.BigEndian.Uint64(h.Sum(nil)) & MaxCounter
 }
 
 // HasFallback reports whether the spec's Fallback belongs to its current release.
@@ -150,26 +151,16 @@ func (s *Spec) Previous() (p Spec, ok bool) {
 	return p, true
 }
 
-// IsOnTrial reports whether the replica of a claim has yet to become ready with the spec's release,
-// and so may return to the fallback or has done so.
-func (s *Spec) IsOnTrial(c *Claim) bool {
-	return s.Fallback.From != 0 && (c.Release.Trial == s.Fallback.From || c.SpecGeneration < s.Fallback.From) && s.HasFallback()
-}
-
-// WhyUndone returns why the replica of a claim has given up the spec's release, or "" if it has not.
-func (s *Spec) WhyUndone(c *Claim) string {
-	if c.Release.Undone == "" || c.Release.Trial != s.Fallback.From || !s.HasFallback() {
-		return ""
-	}
-	return c.Release.Undone
-}
-
 func (d *differ) diffFallback(old, now *Fallback) {
 	switch {
 	case now.From == 0 && old.From == 0:
 	case now.From == 0:
-		d.addOp(keyFallback, nil)
+		d.addOp(KeyFallback, nil)
 	case fmt.Sprint(*old) != fmt.Sprint(*now): // in print, an empty map or list equals nil
-		d.addStruct(keyFallback, now, now.isValid(), "fallback to pack %.140q", now.Pack)
+		d.addStruct(KeyFallback, now, now.isValid(), "fallback to pack %.140q", now.Pack)
 	}
+}
+
+func (s FormerSecret) Equal(o FormerSecret) bool {
+	return s.Name == o.Name && bytes.Equal(s.Sum, o.Sum)
 }

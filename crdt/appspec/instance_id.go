@@ -1,7 +1,6 @@
-package crdt
+package appspec
 
 import (
-	"bytes"
 	"crypto/sha256"
 	"encoding/base32"
 	"encoding/binary"
@@ -21,7 +20,7 @@ func (d DocID) String() string { return idEncoding.EncodeToString(d[:]) }
 // UnmarshalCBOR accepts a byte string of exactly 20 bytes.
 func (d *DocID) UnmarshalCBOR(b []byte) error {
 	if len(b) != 21 || b[0] != 0x54 {
-		return fmt.Errorf("%w: instance ID", ErrInvalid)
+		return fmt.Errorf("%w: instance ID", stmt.ErrInvalid)
 	}
 	copy(d[:], b[1:])
 	return nil
@@ -31,11 +30,11 @@ func (d *DocID) UnmarshalCBOR(b []byte) error {
 func ParseDocID(s string) (DocID, error) {
 	var d DocID
 	if len(s) != idEncoding.EncodedLen(len(d)) {
-		return d, fmt.Errorf("%w: instance ID %q", ErrInvalid, s)
+		return d, fmt.Errorf("%w: instance ID %q", stmt.ErrInvalid, s)
 	}
 	b, err := idEncoding.DecodeString(s)
 	if err != nil {
-		return d, fmt.Errorf("%w: instance ID %q", ErrInvalid, s)
+		return d, fmt.Errorf("%w: instance ID %q", stmt.ErrInvalid, s)
 	}
 	return DocID(b), nil
 }
@@ -51,5 +50,3 @@ func InstanceID(owner, device stmt.Key, counter uint64) DocID {
 	h.Write(binary.BigEndian.AppendUint64(nil, counter))
 	return DocID(h.Sum(nil)[:20])
 }
-
-func compareDocs(a, b DocID) int { return bytes.Compare(a[:], b[:]) }

@@ -1,4 +1,4 @@
-package crdt
+package appspec
 
 import (
 	"maps"
@@ -28,7 +28,7 @@ const (
 )
 
 func (j Job) isValid() bool {
-	return j.Cron != "" && isValidWord(j.Zone) && isValidWord(j.Service) && len(j.Command) > 0 && j.Command[0] != "" && j.Seconds < 1<<32
+	return j.Cron != "" && IsValidWord(j.Zone) && IsValidWord(j.Service) && len(j.Command) > 0 && j.Command[0] != "" && j.Seconds < 1<<32
 }
 
 // Equal reports whether two jobs are the same in every field.

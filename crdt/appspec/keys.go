@@ -1,4 +1,4 @@
-package crdt
+package appspec
 
 import (
 	"bytes"
@@ -18,7 +18,7 @@ import (
 const (
 	keyName        = "name"
 	keyPack        = "pack"
-	keyGeneration  = "gen" // written by roots only
+	KeyGeneration  = "gen" // written by roots only
 	keyReplicas    = "replicas"
 	keyPhase       = "phase"
 	keyRestart     = "restart"
@@ -47,20 +47,20 @@ const (
 	keyTerm        = "term"
 	keyGPU         = "gpu"
 	keyHeldFor     = "heldfor"
-	keyFallback    = "fallback"
+	KeyFallback    = "fallback"
 	keyReplicate   = "replicate"
 	keyCopies      = "copies"
 	keySleep       = "sleep"
 	keyPaused      = "paused"
 	keyCritical    = "critical" // keys that a node must know to claim the instance
 	prefixEnv      = "env/"
-	prefixLabel    = "label/"
+	PrefixLabel    = "label/"
 	prefixRestore  = "restore/"
 	prefixMove     = "move/"
 	prefixTakeover = "takeover/"
 )
 
-const maxKey = 160 // bytes of one key of a document
+const MaxKey = 160 // bytes of one key of a document
 
 // ErrValueTooLarge means that one value of a spec is over MaxValue. Such an error also wraps ErrInvalid.
 var ErrValueTooLarge = errors.New("is too large")
@@ -70,32 +70,32 @@ const cborTrue, cborNull = "\xf5", "\xf6"
 // plainKeys interns the common keys, so that decoding them does not allocate.
 var plainKeys = func() map[string]string {
 	m := map[string]string{}
-	for _, k := range []string{keyName, keyPack, keyGeneration, keyReplicas, keyPhase, keyRestart, keyRecreate, keyVCPU,
+	for _, k := range []string{keyName, keyPack, KeyGeneration, keyReplicas, keyPhase, keyRestart, keyRecreate, keyVCPU,
 		keyMemory, keyDisk, keyDiskName, keySSH, keyExpose, keyRegion, keyOperators, keyPartition, keyVoters, keyTerm, keyGPU, keyCritical} {
 		m[k] = k
 	}
 	return m
 }()
 
-func opKey(b []byte) string {
+func InternKey(b []byte) string {
 	if k, ok := plainKeys[string(b)]; ok {
 		return k
 	}
 	return string(b)
 }
 
-// setValues fills s from a document's values. A value of the wrong type or over its limit reads as
+// SetValues fills s from a document's values. A value of the wrong type or over its limit reads as
 // absent and is kept in Unknown. One bad key from a newer tool must not hide the instance.
-func (s *Spec) setValues(vals []Op) {
+func (s *Spec) SetValues(vals []Op) {
 	for _, op := range vals {
-		s.setValue(op.Key, op.Value)
+		s.SetValue(op.Key, op.Value)
 	}
 	s.Phase = cmp.Or(s.Phase, PhaseRunning)
 	s.readFenceMarks()
 	s.setCritical()
 }
 
-func (s *Spec) setValue(k string, raw []byte) {
+func (s *Spec) SetValue(k string, raw []byte) {
 	if s.readValue(k, raw) {
 		return
 	}
@@ -112,16 +112,16 @@ func (s *Spec) readValue(k string, raw []byte) bool {
 		return setIfValid(&s.Name, raw, stmt.Text, stmt.IsLabel)
 	case keyPack:
 		return setIfValid(&s.Pack, raw, stmt.Text, isValidPack)
-	case keyGeneration:
-		return setIfValid(&s.Generation, raw, stmt.Uint, isValidCounter)
+	case KeyGeneration:
+		return setIfValid(&s.Generation, raw, stmt.Uint, IsValidCounter)
 	case keyReplicas:
 		return setIfValid(&s.Replicas, raw, readInt, isValidReplicas)
 	case keyPhase:
-		return setIfValid((*string)(&s.Phase), raw, stmt.Text, isValidWord)
+		return setIfValid((*string)(&s.Phase), raw, stmt.Text, IsValidWord)
 	case keyRestart:
-		return setIfValid(&s.Restart, raw, stmt.Uint, isValidCounter)
+		return setIfValid(&s.Restart, raw, stmt.Uint, IsValidCounter)
 	case keyRecreate:
-		return setIfValid(&s.Recreate, raw, stmt.Uint, isValidCounter)
+		return setIfValid(&s.Recreate, raw, stmt.Uint, IsValidCounter)
 	case keyVCPU:
 		return setIfValid(&s.VCPU, raw, readInt, isValidVCPU)
 	case keyMemory:
@@ -137,9 +137,9 @@ func (s *Spec) readValue(k string, raw []byte) bool {
 	case keyExpose:
 		return setIfValid(&s.Expose, raw, readTexts, anyValue)
 	case keyRegion:
-		return setIfValid(&s.Region, raw, stmt.Text, isValidWord)
+		return setIfValid(&s.Region, raw, stmt.Text, IsValidWord)
 	case keyOperators:
-		return setIfValid(&s.Operators, raw, readKeys, anyValue)
+		return setIfValid(&s.Operators, raw, ReadKeys, anyValue)
 	case keyAnyHost:
 		s.AnyHost = string(raw) == cborTrue
 		return s.AnyHost
@@ -161,14 +161,14 @@ func (s *Spec) readValue(k string, raw []byte) bool {
 		return s.Paused
 	case keyGrant:
 		return setIfValid(&s.Grant, raw, readGrant, (*Grant).isValid)
-	case keyFence:
+	case KeyFence:
 		return setIfValid(&s.Fence, raw, readFence, fence.Fence.IsValid)
 	case keyCritical:
 		return bytes.Equal(raw, criticalGrant) || bytes.Equal(raw, criticalFence)
 	case keyDomains:
 		return setIfValid(&s.Domains, raw, readTexts, anyValue)
 	case keyLeaving:
-		return setIfValid(&s.Leaving, raw, readKeys, anyValue)
+		return setIfValid(&s.Leaving, raw, ReadKeys, anyValue)
 	case keyKitKeys:
 		return setIfValid(&s.KitKeys, raw, readTexts, anyValue)
 	case keyOrigin:
@@ -179,16 +179,16 @@ func (s *Spec) readValue(k string, raw []byte) bool {
 		return setIfValid(&s.Needs, raw, readTexts, anyValue)
 	case keyPackProofs:
 		return setIfValid(&s.PackProofs, raw, readTexts, anyValue)
-	case keyTurns, keyMarks:
+	case KeyTurns, KeyMarks:
 		return true // only the document needs them
 	case keyPartition:
-		return setIfValid(&s.Partition, raw, stmt.Text, isValidWord)
+		return setIfValid(&s.Partition, raw, stmt.Text, IsValidWord)
 	case keyVoters:
-		return setIfValid(&s.Voters, raw, readKeys, isValidVoters)
+		return setIfValid(&s.Voters, raw, ReadKeys, isValidVoters)
 	case keyTerm:
-		return setIfValid(&s.Term, raw, stmt.Uint, isValidCounter)
+		return setIfValid(&s.Term, raw, stmt.Uint, IsValidCounter)
 	case keyGPU:
-		return setIfValid(&s.GPU, raw, stmt.Text, isValidWord)
+		return setIfValid(&s.GPU, raw, stmt.Text, IsValidWord)
 	case keyReplicate:
 		return setIfValid(&s.Replicate, raw, stmt.Text, isValidReplicate)
 	case keyCopies:
@@ -197,7 +197,7 @@ func (s *Spec) readValue(k string, raw []byte) bool {
 		return setIfValid(&s.HeldFor, raw, readTexts, isValidHold)
 	case keyBackups:
 		return setIfValid(&s.Backups, raw, readStruct[Backups], Backups.isValid)
-	case keyFallback:
+	case KeyFallback:
 		return setIfValid(&s.Fallback, raw, readStruct[Fallback], func(f Fallback) bool { return f.isValid() })
 	}
 	switch {
@@ -211,15 +211,15 @@ func (s *Spec) readValue(k string, raw []byte) bool {
 		return setOrder(&s.Takeovers, prefixTakeover, k, raw)
 	case strings.HasPrefix(k, prefixEnv):
 		return setText(&s.Env, k[len(prefixEnv):], raw, anyPair)
-	case strings.HasPrefix(k, prefixLabel):
-		return setText(&s.Labels, k[len(prefixLabel):], raw, isValidLabel)
+	case strings.HasPrefix(k, PrefixLabel):
+		return setText(&s.Labels, k[len(PrefixLabel):], raw, isValidLabel)
 	}
 	return false
 }
 
 func (s *Spec) setCritical() {
-	if _, isUnreadable := s.Unknown[keyFence]; isUnreadable {
-		s.Critical = []string{keyFence}
+	if _, isUnreadable := s.Unknown[KeyFence]; isUnreadable {
+		s.Critical = []string{KeyFence}
 		return
 	}
 	raw, ok := s.Unknown[keyCritical]
@@ -253,9 +253,9 @@ func setText(m *map[string]string, key string, raw []byte, good func(k, v string
 	return true
 }
 
-// opsFrom returns the ops that turn old into s, in canonical order and without the generation. A
+// OpsFrom returns the ops that turn old into s, in canonical order and without the generation. A
 // zero value removes its key.
-func (s *Spec) opsFrom(old *Spec) ([]Op, error) {
+func (s *Spec) OpsFrom(old *Spec) ([]Op, error) {
 	var d differ
 	diffValue(&d, keyName, old.Name, s.Name)
 	diffValue(&d, keyPack, old.Pack, s.Pack)
@@ -302,7 +302,7 @@ func (s *Spec) opsFrom(old *Spec) ([]Op, error) {
 	d.diffFallback(&old.Fallback, &s.Fallback)
 	d.diffBackups(old.Backups, s.Backups)
 	d.diffMap(prefixEnv, old.Env, s.Env)
-	d.diffMap(prefixLabel, old.Labels, s.Labels)
+	d.diffMap(PrefixLabel, old.Labels, s.Labels)
 	for k, v := range s.Unknown { // any order: sorted at the end
 		if was, had := old.Unknown[k]; !had || !bytes.Equal(was, v) {
 			d.diffUnknown(k, v)
@@ -313,7 +313,7 @@ func (s *Spec) opsFrom(old *Spec) ([]Op, error) {
 			d.diffUnknown(k, nil)
 		}
 	}
-	sortOps(d.ops)
+	SortOps(d.ops)
 	return d.ops, d.err
 }
 
@@ -340,9 +340,9 @@ func (d *differ) addOp(key string, v []byte) {
 		v = []byte(cborNull)
 	}
 	if err := stmt.CheckCanonical(v); err != nil {
-		d.err = fmt.Errorf("%w: %.32s: %w", ErrInvalid, key, err)
-	} else if len(key) > maxKey || len(v) > MaxValue {
-		d.err = fmt.Errorf("%w: %.32q %w (%d bytes, at most %d)", ErrInvalid, key, ErrValueTooLarge, len(v), MaxValue)
+		d.err = fmt.Errorf("%w: %.32s: %w", stmt.ErrInvalid, key, err)
+	} else if len(key) > MaxKey || len(v) > MaxValue {
+		d.err = fmt.Errorf("%w: %.32q %w (%d bytes, at most %d)", stmt.ErrInvalid, key, ErrValueTooLarge, len(v), MaxValue)
 	}
 	d.ops = append(d.ops, Op{Key: key, Value: v})
 }
@@ -350,9 +350,9 @@ func (d *differ) addOp(key string, v []byte) {
 // diffUnknown adds an op for a key in Spec.Unknown. If a known field has an op for the same key,
 // the field's value wins over v, and either value wins over a removal.
 func (d *differ) diffUnknown(key string, v []byte) {
-	i := findOp(d.ops, key)
+	i := FindOp(d.ops, key)
 	switch {
-	case i >= 0 && (v == nil || !isNull(d.ops[i].Value)):
+	case i >= 0 && (v == nil || !IsNull(d.ops[i].Value)):
 		return
 	case i >= 0:
 		d.ops = slices.Delete(d.ops, i, i+1)
@@ -381,7 +381,7 @@ func (d *differ) setOrRemove(key string, v any, remove bool) {
 	}
 	b, err := stmt.Marshal(v)
 	if d.err == nil && err != nil {
-		d.err = fmt.Errorf("%w: %s: %w", ErrInvalid, key, err)
+		d.err = fmt.Errorf("%w: %s: %w", stmt.ErrInvalid, key, err)
 	}
 	d.addOp(key, b)
 }
@@ -390,7 +390,7 @@ func (d *differ) setOrRemove(key string, v any, remove bool) {
 func (d *differ) addStruct(key string, v any, isValid bool, format string, args ...any) {
 	b, err := stmt.Marshal(v)
 	if d.err == nil && (err != nil || !isValid) {
-		d.err = fmt.Errorf("%w: %s", ErrInvalid, fmt.Sprintf(format, args...))
+		d.err = fmt.Errorf("%w: %s", stmt.ErrInvalid, fmt.Sprintf(format, args...))
 	}
 	d.addOp(key, b)
 }
@@ -414,16 +414,17 @@ func (d *differ) diffMap(prefix string, old, now map[string]string) {
 	removeMissing(d, prefix, old, now)
 }
 
-// compareOpKeys is the canonical order of keys: the shorter first.
-func compareOpKeys(a, b string) int {
-	return cmp.Or(cmp.Compare(len(a), len(b)), strings.Compare(a, b))
+// NeedsOwner reports whether ops change the partition contract or the voters, or overrule the
+// voters by a takeover. Only the owner may do so: two authors could each let a different replica run.
+// Only the owner chooses the hosts, the fence and the grant, too, and shows the chain to the world. A delegate that
+// could set domains could take a name from another instance.
+func NeedsOwner(ops []Op) bool {
+	return slices.ContainsFunc(ops, func(op Op) bool {
+		return op.Key == keyPartition || op.Key == keyVoters || op.Key == keyTerm || strings.HasPrefix(op.Key, prefixTakeover) ||
+			op.Key == keyOperators || op.Key == keyLeaving || op.Key == keyAnyHost || op.Key == PrefixLabel+HostsLabel || op.Key == keyPublicChain ||
+			op.Key == keyPrivate || op.Key == keyNetworks ||
+			op.Key == keyGrant || op.Key == keyDomains || op.Key == KeyFence || op.Key == PrefixLabel+fence.Label || op.Key == keyOlderLabel || op.Key == KeyTurns
+	})
 }
 
-// findOp returns the index of the op for a key, or -1.
-func findOp(ops []Op, key string) int {
-	return slices.IndexFunc(ops, func(op Op) bool { return op.Key == key })
-}
-
-func sortOps(ops []Op) {
-	slices.SortFunc(ops, func(a, b Op) int { return compareOpKeys(a.Key, b.Key) })
-}
+const KeyTurns, KeyMarks = "turns", "marks"

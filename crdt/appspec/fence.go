@@ -1,4 +1,4 @@
-package crdt
+package appspec
 
 import (
 	"bytes"
@@ -12,10 +12,10 @@ import (
 	"github.com/formthefog/formation/internal/fence"
 )
 
-const keyFence = "fence"
+const KeyFence = "fence"
 
 // criticalFence is like criticalGrant. No instance has both a fence and a grant.
-var criticalFence = stmt.AppendText(stmt.AppendArray(nil, 1), keyFence)
+var criticalFence = stmt.AppendText(stmt.AppendArray(nil, 1), KeyFence)
 
 // SetFence also requires the label by which all nodes know who can run the instance.
 func (s *Spec) SetFence(f fence.Fence) {
@@ -46,7 +46,7 @@ func readFence(raw []byte) (fence.Fence, error) {
 		return f, err
 	}
 	if again, err := stmt.Marshal(f); err != nil || !bytes.Equal(again, raw) || f.IsZero() {
-		return f, fmt.Errorf("%w: a fence with unknown fields", ErrInvalid)
+		return f, fmt.Errorf("%w: a fence with unknown fields", stmt.ErrInvalid)
 	}
 	return f, nil
 }
@@ -56,46 +56,22 @@ func (d *differ) diffFence(old, now *Spec) {
 	switch f := now.Fence; {
 	case f == old.Fence:
 	case f.IsZero():
-		d.addOp(keyFence, nil)
+		d.addOp(KeyFence, nil)
 		d.addOp(keyCritical, nil)
 	case now.IsConfidential():
-		d.addStruct(keyFence, f, false, "a confidential instance with a fence")
+		d.addStruct(KeyFence, f, false, "a confidential instance with a fence")
 	default:
-		d.addStruct(keyFence, f, f.IsValid(), "the fence %.80q", f)
+		d.addStruct(KeyFence, f, f.IsValid(), "the fence %.80q", f)
 		if old.Fence.IsZero() || old.Fence == fence.Closed { // see readFenceMarks
 			d.addOp(keyCritical, criticalFence)
 		}
 	}
 }
 
-// SetTime tells the state the time, in Unix seconds, and reports whether that changes the View. There, an instance
-// whose lifetime has ended is stopped. Nothing is signed, so a corrected clock starts the instance again.
-func (s Local) SetTime(now int64) (changes bool) {
-	if now == s.now {
-		return false
-	}
-	for id, f := range s.expiring { // any order: a set
-		if f.HasExpired(now) != f.HasExpired(s.now) {
-			s.dirtyInst[id], s.dirty, changes = struct{}{}, true, true
-		}
-	}
-	s.now = now
-	return changes
-}
-
-// applyLifetime completes the spec of a View, which is nil for an instance that has ended.
-func (s *State) applyLifetime(id DocID, spec *Spec) {
-	if spec == nil || spec.Fence.Expires == 0 || s.expiring == nil {
-		delete(s.expiring, id)
-	} else if s.expiring[id] = spec.Fence; spec.Fence.HasExpired(s.now) {
-		spec.Phase, spec.Expired = PhaseStopped, true
-	}
-}
-
 // Older versions do not know fences. Two marks in the signed spec keep them from ending one (decision 91). A Spec shows
 // neither.
 const (
-	keyOlderLabel = prefixLabel + fence.OlderLabel
+	keyOlderLabel = PrefixLabel + fence.OlderLabel
 	// fencedContract follows the partition contract. An older node would let a delegate remove the fence, its label and
 	// the critical key. But it lets none change the contract, and runs nothing whose contract it does not know.
 	fencedContract = "+fenced-in"
@@ -108,14 +84,14 @@ func olderLabelOf(s *Spec) string {
 	return fence.OlderValue
 }
 
-// markContract returns the values of a root. Its contract has the mark only if delegates could end a fence.
-func markContract(vals []Op, hasDelegates bool) []Op {
+// MarkContract returns the values of a root. Its contract has the mark only if delegates could end a fence.
+func MarkContract(vals []Op, hasDelegates bool) []Op {
 	needsMark := hasDelegates && slices.ContainsFunc(vals, func(op Op) bool {
-		return op.Key == keyFence || op.Key == prefixLabel+fence.Label || op.Key == keyOlderLabel
+		return op.Key == KeyFence || op.Key == PrefixLabel+fence.Label || op.Key == keyOlderLabel
 	})
 	var contract string
 	at := slices.IndexFunc(vals, func(op Op) bool { return op.Key == keyPartition })
-	if at >= 0 && !setIfValid(&contract, vals[at].Value, stmt.Text, isValidWord) {
+	if at >= 0 && !setIfValid(&contract, vals[at].Value, stmt.Text, IsValidWord) {
 		return vals // a newer version has written it
 	}
 	contract, hasMark := strings.CutSuffix(contract, fencedContract)
