@@ -190,7 +190,7 @@ func TestDiskRestore(t *testing.T) {
 	twin := w.pack("twin", "b", func(r *store.Root) { r.Description = "the files of two" })
 	two := w.pack("two", "b", func(r *store.Root) { r.Run.MemoryBytes, r.Run.Replicas = 512<<20, 2 })
 	w.close()
-	id := h.addInstance(appspec.Spec{Name: "web", Replicas: 1})
+	id := h.addInstance(appspec.Spec{Policy: appspec.Policy{Name: "web", Replicas: 1}})
 	must(t, h.daemon.SetNode(ctx, crdt.Node{Addrs: h.daemon.addrs, Holds: []string{one, two, twin}}))
 	must(t, h.daemon.SetClaims(ctx, []crdt.Claim{{Instance: id, Owner: stmt.KeyOf(h.owner), Phase: crdt.ClaimRunning}}))
 	if code, _, talk := h.form("manage", "disk", "restore", "web"); code != api.ExitNotFound || !strings.Contains(talk, "no disk of web is set aside") {

@@ -315,7 +315,11 @@ func TestAFurtherServiceGetsTheProtectionOfItsProject(t *testing.T) {
 		t.Errorf("tool has the hosts %v", got)
 	}
 
-	id := h.addInstance(appspec.Spec{Name: "vault-old", Expose: []string{"80/tcp"}, Grant: custody.NewGrant(1, true), Env: map[string]string{appinfo.ProjectVariable: "vault", appinfo.ServiceVariable: "old"}})
+	id := h.addInstance(appspec.Spec{
+		Policy:   appspec.Policy{Name: "vault-old", Grant: custody.NewGrant(1, true)},
+		Settings: appspec.Settings{Expose: []string{"80/tcp"}},
+		Env:      map[string]string{appinfo.ProjectVariable: "vault", appinfo.ServiceVariable: "old"},
+	})
 	h.change("web", func(c *client.Client, _ api.Instance) error {
 		_, err := lifecycle.Delete(t.Context(), c, api.Instance{ID: id})
 		return err

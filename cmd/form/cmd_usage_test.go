@@ -56,7 +56,10 @@ func (u *fixedUsage) Receipts(context.Context, api.UsageOptions) (page api.Recei
 func TestTopAndUsagePrintWhatTheNodeReports(t *testing.T) {
 	h := newHome(t)
 	u := &h.daemon.usage
-	*u = fixedUsage{t: t, owner: stmt.KeyOf(h.owner), instance: h.addInstance(appspec.Spec{Name: "007", Pack: somePack, Replicas: 1})}
+	*u = fixedUsage{t: t, owner: stmt.KeyOf(h.owner), instance: h.addInstance(appspec.Spec{
+		Policy:   appspec.Policy{Name: "007", Replicas: 1},
+		Settings: appspec.Settings{Pack: somePack},
+	})}
 	want := func(stdin, command string, exit int, parts ...string) (stdout string) {
 		t.Helper()
 		code, stdout, stderr := h.formWithStdin(stdin, strings.Fields(command)...)

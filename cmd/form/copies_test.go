@@ -15,7 +15,7 @@ import (
 func TestStatusNamesTheCommandThatGivesCopies(t *testing.T) {
 	h := newHome(t)
 	labels := map[string]string{plan.VolumesLabel: plan.VolumesKept}
-	id := h.addInstance(appspec.Spec{Name: "db", Replicas: 1, Labels: labels})
+	id := h.addInstance(appspec.Spec{Policy: appspec.Policy{Name: "db", Replicas: 1}, Labels: labels})
 	const command = "update db --replicate sync"
 	if _, _, talk := h.form("status", "db"); !strings.Contains(talk, "form "+command+"\n") {
 		t.Fatalf("form status says %q", talk)
@@ -81,7 +81,10 @@ func TestLsShowsTheLeastProtectedReplica(t *testing.T) {
 
 func TestAnAppWithoutDataRisksNothing(t *testing.T) {
 	h := newHome(t)
-	id := h.addInstance(appspec.Spec{Name: "web", Replicas: 1, Replicate: appspec.ReplicateSync, Labels: map[string]string{plan.CopiesLabel: plan.CopiesKept}})
+	id := h.addInstance(appspec.Spec{
+		Policy: appspec.Policy{Name: "web", Replicas: 1, Replicate: appspec.ReplicateSync},
+		Labels: map[string]string{plan.CopiesLabel: plan.CopiesKept},
+	})
 	must(t, h.daemon.SetNode(t.Context(), crdt.Node{Name: "alpha", Labels: map[string]string{plan.CopiesLabel: plan.CopiesKept}}))
 	h.daemon.word = api.StatusSuccess
 	const epoch = 1 << 16
@@ -102,7 +105,10 @@ func TestAnAppWithoutDataRisksNothing(t *testing.T) {
 	if all := h.wantOutput("status web", "hint: to give it a standby, add a node: form node add"); strings.Count(all, "all its data") != 1 {
 		t.Errorf("form status says: %s", all)
 	}
-	h.addInstance(appspec.Spec{Name: "other", Replicas: 1, Replicate: appspec.ReplicateSync, Labels: map[string]string{plan.VolumesLabel: plan.VolumesKept}})
+	h.addInstance(appspec.Spec{
+		Policy: appspec.Policy{Name: "other", Replicas: 1, Replicate: appspec.ReplicateSync},
+		Labels: map[string]string{plan.VolumesLabel: plan.VolumesKept},
+	})
 	claim(codes.WrittenNothing)
 	h.wantOutput("ls", "1/3 - nothing")
 }

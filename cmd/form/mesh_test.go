@@ -155,7 +155,7 @@ func (h *home) runtimeDir() {
 // address. The agent starts automatically, and only once.
 func TestProxyOverTheMesh(t *testing.T) {
 	h := newHome(t)
-	id := h.addInstance(appspec.Spec{Name: "hello", Replicas: 1})
+	id := h.addInstance(appspec.Spec{Policy: appspec.Policy{Name: "hello", Replicas: 1}})
 	g := h.hostOnMesh(id)
 	h.runtimeDir()
 	g.serve(t, 8080, "hello over the mesh\n")
@@ -234,7 +234,7 @@ func TestAutoFallsBackFromMeshToStream(t *testing.T) {
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			h := newHome(t)
-			id := h.addInstance(appspec.Spec{Name: "hello", Replicas: 1})
+			id := h.addInstance(appspec.Spec{Policy: appspec.Policy{Name: "hello", Replicas: 1}})
 			g := h.hostOnMesh(id)
 			h.useKit()
 			g.serve(t, 8080, mesh)
@@ -262,7 +262,7 @@ func TestAutoFallsBackFromMeshToStream(t *testing.T) {
 // The agent remembers a silent guest and tells the next form at once. --via mesh ignores that.
 func TestSilentGuest(t *testing.T) {
 	h := newHome(t)
-	id := h.addInstance(appspec.Spec{Name: "hello", Replicas: 1})
+	id := h.addInstance(appspec.Spec{Policy: appspec.Policy{Name: "hello", Replicas: 1}})
 	g := h.hostOnMesh(id)
 	h.useKit()
 	h.runtimeDir()
@@ -296,7 +296,7 @@ func TestSilentGuest(t *testing.T) {
 // A device's key cannot register itself, so form prints the command for the owner.
 func TestDeviceKeyCannotRegisterItself(t *testing.T) {
 	h := newHome(t)
-	id := h.addInstance(appspec.Spec{Name: "hello", Replicas: 1})
+	id := h.addInstance(appspec.Spec{Policy: appspec.Policy{Name: "hello", Replicas: 1}})
 	g := h.hostOnMesh(id)
 	g.serve(t, 8080, "by the mesh\n")
 	lent := testKey(7)
@@ -379,7 +379,7 @@ func residentMemory(t *testing.T, pid int) string {
 
 func TestAgentStopsWithoutFormd(t *testing.T) {
 	h := newHome(t)
-	g := h.hostOnMesh(h.addInstance(appspec.Spec{Name: "hello", Replicas: 1}))
+	g := h.hostOnMesh(h.addInstance(appspec.Spec{Policy: appspec.Policy{Name: "hello", Replicas: 1}}))
 	h.runtimeDir()
 	g.serve(t, 8080, "hello\n")
 	h.wantMessage("proxy --via mesh hello 8080", api.ExitOK, "")

@@ -43,8 +43,12 @@ func TestReadersIncludeIngressesLaterHostsAndFormerHosts(t *testing.T) {
 	first, later := h.addNodeRecord(testKey(2), crdt.Node{Name: "first", Labels: namedHosts}), h.addNodeRecord(testKey(3), crdt.Node{Name: "later", Labels: namedHosts})
 	h.addNodeRecord(testKey(4), crdt.Node{Name: "front", Labels: map[string]string{nodelabel.Ingress: "on"}})
 	h.addNodeRecord(testKey(5), crdt.Node{Name: "closed", Labels: map[string]string{nodelabel.Ingress: "on", plan.HostsLabel: plan.HostsNamed, plan.AcceptLabel: "keys:"}})
-	id := h.addInstance(appspec.Spec{Name: "shop", Replicas: 2, Expose: []string{"80/tcp public"}, Operators: []stmt.Key{first, later}, Labels: namedHosts})
-	h.addInstance(appspec.Spec{Name: "db", Replicas: 1, Expose: []string{"5432/tcp"}})
+	id := h.addInstance(appspec.Spec{
+		Policy:   appspec.Policy{Name: "shop", Replicas: 2, Operators: []stmt.Key{first, later}},
+		Settings: appspec.Settings{Expose: []string{"80/tcp public"}},
+		Labels:   namedHosts,
+	})
+	h.addInstance(appspec.Spec{Policy: appspec.Policy{Name: "db", Replicas: 1}, Settings: appspec.Settings{Expose: []string{"5432/tcp"}}})
 	h.addClaim(testKey(2), id, 0, crdt.ClaimRunning)
 	if code, _, talk := h.formWithStdin("value", "secret", "set", "shop", "DB"); code != api.ExitOK {
 		t.Fatal(talk)

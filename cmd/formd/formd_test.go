@@ -37,7 +37,9 @@ func TestShipKillReturn(t *testing.T) {
 	}
 	author := nodetest.NewAuthor(t, c.owner, c.net)
 	id, raws, err := author.Create(appspec.Spec{
-		Name: "web", Pack: packID.String(), Replicas: 2, Phase: appspec.PhaseRunning, VCPU: 1, MemoryBytes: 256 << 20, DiskBytes: 1 << 30,
+		Policy:   appspec.Policy{Name: "web", Replicas: 2},
+		Settings: appspec.Settings{Pack: packID.String(), VCPU: 1, MemoryBytes: 256 << 20, DiskBytes: 1 << 30},
+		Orders:   appspec.Orders{Phase: appspec.PhaseRunning},
 	})
 	if err != nil {
 		t.Fatal(err)

@@ -146,7 +146,10 @@ func TestStrangersGetNoSlotCopySecretOrLayer(t *testing.T) {
 	}
 	author, err := thief.c.LoadAuthor(r.ctx)
 	r.must(err)
-	_, raws, err := author.Create(appspec.Spec{Name: "stolen", Pack: second.String(), Replicas: 2, Operators: []stmt.Key{hosts[0].key, strangers[0].key}})
+	_, raws, err := author.Create(appspec.Spec{
+		Policy:   appspec.Policy{Name: "stolen", Replicas: 2, Operators: []stmt.Key{hosts[0].key, strangers[0].key}},
+		Settings: appspec.Settings{Pack: second.String()},
+	})
 	r.must(err)
 	_, err = thief.c.API().Submit(r.ctx, raws)
 	r.must(err)

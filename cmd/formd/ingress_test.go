@@ -56,7 +56,9 @@ func shipExposed(t *testing.T, c *client, p *proc, replicas int, expose ...strin
 	}
 	author := nodetest.NewAuthor(t, c.owner, c.net)
 	id, raws, err := author.Create(appspec.Spec{
-		Name: "web", Pack: pack.String(), Replicas: replicas, Phase: appspec.PhaseRunning, VCPU: 1, MemoryBytes: 256 << 20, DiskBytes: 1 << 30, Expose: expose,
+		Policy:   appspec.Policy{Name: "web", Replicas: replicas},
+		Settings: appspec.Settings{Pack: pack.String(), VCPU: 1, MemoryBytes: 256 << 20, DiskBytes: 1 << 30, Expose: expose},
+		Orders:   appspec.Orders{Phase: appspec.PhaseRunning},
 	})
 	if err != nil {
 		t.Fatal(err)

@@ -191,7 +191,10 @@ func TestTheSocketAdmitsItsOwner(t *testing.T) {
 		t.Fatalf("a stranger connects: %v", err)
 	}
 	author := nodetest.NewAuthor(t, c.owner, c.net)
-	id, raws, err := author.Create(appspec.Spec{Name: "web", Pack: c.pack("").String(), Replicas: 1, VCPU: 1, MemoryBytes: 256 << 20, DiskBytes: 1 << 30})
+	id, raws, err := author.Create(appspec.Spec{
+		Policy:   appspec.Policy{Name: "web", Replicas: 1},
+		Settings: appspec.Settings{Pack: c.pack("").String(), VCPU: 1, MemoryBytes: 256 << 20, DiskBytes: 1 << 30},
+	})
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -141,7 +141,11 @@ func TestNamesForgetDeadReplicas(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	id, raws, err := author.Create(appspec.Spec{Name: "web", Pack: pack, Replicas: 3, Phase: appspec.PhaseRunning, VCPU: 1, MemoryBytes: 256 << 20, DiskBytes: 1 << 30})
+	id, raws, err := author.Create(appspec.Spec{
+		Policy:   appspec.Policy{Name: "web", Replicas: 3},
+		Settings: appspec.Settings{Pack: pack, VCPU: 1, MemoryBytes: 256 << 20, DiskBytes: 1 << 30},
+		Orders:   appspec.Orders{Phase: appspec.PhaseRunning},
+	})
 	submit(raws, err)
 	name := "web." + names.Label(author.Owner()) + "." + names.Zone
 	ask := resolver{asker, name}

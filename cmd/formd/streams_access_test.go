@@ -53,7 +53,8 @@ func newKeyring(t *testing.T) *keyring {
 		k.submit(k.author.SetDevice(crdt.Device{Key: k.signer(name), Name: name, MeshKey: mesh}))
 	}
 	id, raws, err := k.author.Create(appspec.Spec{
-		Name: "web", Pack: pack, Replicas: 1, VCPU: 1, MemoryBytes: 256 << 20, DiskBytes: 1 << 30, Delegates: []stmt.Key{k.signer("delegate")},
+		Policy:   appspec.Policy{Name: "web", Replicas: 1, Delegates: []stmt.Key{k.signer("delegate")}},
+		Settings: appspec.Settings{Pack: pack, VCPU: 1, MemoryBytes: 256 << 20, DiskBytes: 1 << 30},
 	})
 	k.submit(raws, err)
 	k.id = id

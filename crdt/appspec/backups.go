@@ -11,18 +11,6 @@ type Backups struct {
 // nodes read it; no guest receives it.
 const BackupsSecret = "formation.backups"
 
-const keyBackups = "backups"
-
 func (b Backups) isValid() bool {
 	return b.Seconds > 0 && b.Seconds < 1<<32 && IsValidWord(b.Keep)
-}
-
-func (d *differ) diffBackups(old, now Backups) {
-	switch now {
-	case old:
-	case Backups{}:
-		d.addOp(keyBackups, nil)
-	default:
-		d.addStruct(keyBackups, now, now.isValid(), "backups every %d seconds, keeping %.80q", now.Seconds, now.Keep)
-	}
 }

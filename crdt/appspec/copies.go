@@ -1,9 +1,6 @@
 package appspec
 
 import (
-	"strconv"
-	"strings"
-
 	"github.com/formthefog/formation/crdt/stmt"
 )
 
@@ -72,32 +69,3 @@ func isValidCopies(n int) bool { return n == 0 || n >= MinCopies && n <= MaxCopi
 func (m Move) isValid() bool { return stmt.IsLabel(m.ID) && len(m.ID) <= MaxMoveID }
 
 func (t Takeover) isValid() bool { return !t.Node.IsZero() && t.Era > 0 }
-
-// slotOrder is a value that a spec has once for each slot.
-type slotOrder interface {
-	comparable
-	isValid() bool
-}
-
-// setOrder sets the order of the slot that key names, and reports whether both are valid.
-func setOrder[T slotOrder](orders *map[int]T, prefix, key string, raw []byte) bool {
-	slot, err := strconv.Atoi(strings.TrimPrefix(key, prefix))
-	var order T
-	if err != nil || key != prefix+strconv.Itoa(slot) || !isValidSlot(slot) || stmt.Unmarshal(raw, &order) != nil || !order.isValid() {
-		return false
-	}
-	if *orders == nil {
-		*orders = map[int]T{}
-	}
-	(*orders)[slot] = order
-	return true
-}
-
-func diffOrders[T slotOrder](d *differ, prefix string, old, now map[int]T) {
-	for slot, order := range now { // any order: sorted at the end
-		if was, had := old[slot]; !had || was != order {
-			d.addStruct(prefix+strconv.Itoa(slot), order, isValidSlot(slot) && order.isValid(), "%s of replica %d", strings.TrimSuffix(prefix, "/"), slot)
-		}
-	}
-	removeMissing(d, prefix, old, now)
-}

@@ -2,9 +2,7 @@ package appspec
 
 import (
 	"bytes"
-	"cmp"
 	"crypto/sha256"
-	"encoding/binary"
 	"fmt"
 	"maps"
 	"slices"
@@ -28,21 +26,16 @@ type Fallback struct {
 	AllowsConflicts bool `cbor:"conflicts,omitempty"`
 
 	// The values of the previous release. Env and NewEnv are its difference from the spec.
-	Pack        string            `cbor:"pack"`
-	Disk        string            `cbor:"diskname,omitempty"`
-	Restart     uint64            `cbor:"restart,omitempty"`
-	Recreate    uint64            `cbor:"recreate,omitempty"`
-	VCPU        int               `cbor:"vcpu,omitempty"`
-	MemoryBytes uint64            `cbor:"mem,omitempty"`
-	Borrowed    uint64            `cbor:"borrowed,omitempty"` // its BorrowedMemory
-	DiskBytes   uint64            `cbor:"disk,omitempty"`
-	Expose      []string          `cbor:"expose,omitempty"`
-	Env         map[string]string `cbor:"env,omitempty"`
-	NewEnv      []string          `cbor:"newenv,omitempty"`
-	SSHKeys     []string          `cbor:"ssh,omitempty"` // only if OtherKeys
-	OtherKeys   bool              `cbor:"otherssh,omitempty"`
-	Jobs        map[string]Job    `cbor:"jobs,omitempty"` // those of its pack, and added ones that the release replaced; only if OtherJobs
-	OtherJobs   bool              `cbor:"otherjobs,omitempty"`
+	Settings
+	Borrowed  uint64            `cbor:"borrowed,omitempty"` // its BorrowedMemory
+	Restart   uint64            `cbor:"restart,omitempty"`
+	Recreate  uint64            `cbor:"recreate,omitempty"`
+	Env       map[string]string `cbor:"env,omitempty"`
+	NewEnv    []string          `cbor:"newenv,omitempty"`
+	SSHKeys   []string          `cbor:"ssh,omitempty"` // only if OtherKeys
+	OtherKeys bool              `cbor:"otherssh,omitempty"`
+	Jobs      map[string]Job    `cbor:"jobs,omitempty"` // those of its pack, and added ones that the release replaced; only if OtherJobs
+	OtherJobs bool              `cbor:"otherjobs,omitempty"`
 	// Secrets are those that the release has changed, added or removed.
 	Secrets []FormerSecret `cbor:"secrets,omitempty"`
 }
@@ -70,20 +63,6 @@ func (f *Fallback) isValid() bool {
 		})
 }
 
-// ReleaseID changes whenever the spec asks for another VM. Placement and scaling do not change it.
-func (s *Spec) ReleaseID() uint64 {
-	h := sha256.New()
-	fmt.Fprintf(h, "%q %q %d %d %d %d %d %q %q %q %q %t", s.Pack, s.Disk, s.Restart, s.Recreate, s.VCPU, s.MemoryBytes, s.DiskBytes,
-		s.Expose, s.SSHKeys, s.Name, cmp.Or(s.Partition, PartitionKeep), len(s.HeldFor) > 0)
-	for _, k := range slices.Sorted(maps.Keys(s.Env)) {
-		fmt.Fprintf(h, " %q=%q", k, s.Env[k])
-	}
-	if s.HasCopies() {
-		fmt.Fprint(h, " copies")
-	}
-	return binary.BigEndian.Uint64(h.Sum(nil)) & MaxCounter
-}
-
 // HasFallback reports whether the spec's Fallback belongs to its current release.
 func (s *Spec) HasFallback() bool { return s.Fallback.From != 0 && s.Fallback.For == s.ReleaseID() }
 
@@ -92,10 +71,10 @@ func (s *Spec) HasFallback() bool { return s.Fallback.From != 0 && s.Fallback.Fo
 func (s *Spec) SetFallback(previous *Spec, secrets []FormerSecret, within time.Duration) error {
 	f := Fallback{
 		From: s.Generation + 1, For: s.ReleaseID(), Seconds: uint64((min(max(within, 1), MaxReadyWithin) + time.Second - 1) / time.Second),
-		Pack: previous.Pack, Disk: previous.Disk, Restart: previous.Restart, Recreate: previous.Recreate,
-		VCPU: previous.VCPU, MemoryBytes: previous.MemoryBytes, DiskBytes: previous.DiskBytes, Expose: previous.Expose, Secrets: secrets,
-		Env: maps.Clone(previous.Env), Borrowed: previous.BorrowedMemory(),
+		Settings: previous.Settings, Borrowed: previous.BorrowedMemory(), Restart: previous.Restart, Recreate: previous.Recreate,
+		Env: maps.Clone(previous.Env), Secrets: secrets,
 	}
+	f.Reservation, f.Partition, f.GPU = Reservation{}, "", "" // these are not stored
 	for _, k := range slices.Sorted(maps.Keys(s.Env)) {
 		if was, had := previous.Env[k]; !had {
 			f.NewEnv = append(f.NewEnv, k)
@@ -133,8 +112,8 @@ func (s *Spec) Previous() (p Spec, ok bool) {
 	}
 	p, f := *s, &s.Fallback
 	p.Fallback, p.Generation = Fallback{}, f.From-1
-	p.Pack, p.Disk, p.Restart, p.Recreate, p.Expose = f.Pack, f.Disk, f.Restart, f.Recreate, f.Expose
-	p.VCPU, p.DiskBytes = f.VCPU, f.DiskBytes
+	p.Settings, p.Restart, p.Recreate = f.Settings, f.Restart, f.Recreate
+	p.Partition, p.GPU = s.Partition, s.GPU
 	p.SetMemory(f.MemoryBytes, f.Borrowed)
 	p.Jobs = f.previousJobs(s.Jobs)
 	if f.OtherKeys {
@@ -151,16 +130,21 @@ func (s *Spec) Previous() (p Spec, ok bool) {
 	return p, true
 }
 
+func readFallback(s *Spec, _ string, raw []byte) bool {
+	return setIfValid(&s.Fallback, raw, readStruct[Fallback], func(f Fallback) bool { return f.isValid() })
+}
+
 func (d *differ) diffFallback(old, now *Fallback) {
 	switch {
 	case now.From == 0 && old.From == 0:
 	case now.From == 0:
 		d.addOp(KeyFallback, nil)
 	case fmt.Sprint(*old) != fmt.Sprint(*now): // in print, an empty map or list equals nil
-		d.addStruct(KeyFallback, now, now.isValid(), "fallback to pack %.140q", now.Pack)
+		d.setOrRemove(KeyFallback, now, false, now.isValid())
 	}
 }
 
+// Equal reports whether both name the same value of the same secret.
 func (s FormerSecret) Equal(o FormerSecret) bool {
 	return s.Name == o.Name && bytes.Equal(s.Sum, o.Sum)
 }

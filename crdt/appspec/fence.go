@@ -12,8 +12,6 @@ import (
 	"github.com/formthefog/formation/internal/fence"
 )
 
-const KeyFence = "fence"
-
 // criticalFence is like criticalGrant. No instance has both a fence and a grant.
 var criticalFence = stmt.AppendText(stmt.AppendArray(nil, 1), KeyFence)
 
@@ -52,16 +50,18 @@ func readFence(raw []byte) (fence.Fence, error) {
 }
 
 func (d *differ) diffFence(old, now *Spec) {
-	diffValue(d, keyOlderLabel, olderLabelOf(old), olderLabelOf(now))
+	if label := olderLabelOf(now); label != olderLabelOf(old) {
+		d.setOrRemove(keyOlderLabel, label, label == "", true)
+	}
 	switch f := now.Fence; {
 	case f == old.Fence:
 	case f.IsZero():
 		d.addOp(KeyFence, nil)
 		d.addOp(keyCritical, nil)
 	case now.IsConfidential():
-		d.addStruct(KeyFence, f, false, "a confidential instance with a fence")
+		d.err = cmp.Or(d.err, fmt.Errorf("%w: a confidential instance with a fence", stmt.ErrInvalid))
 	default:
-		d.addStruct(KeyFence, f, f.IsValid(), "the fence %.80q", f)
+		d.setOrRemove(KeyFence, f, false, f.IsValid())
 		if old.Fence.IsZero() || old.Fence == fence.Closed { // see readFenceMarks
 			d.addOp(keyCritical, criticalFence)
 		}

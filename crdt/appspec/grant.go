@@ -100,12 +100,12 @@ func readGrant(raw []byte) (*Grant, error) {
 
 func (g *Grant) isValid() bool { return !g.Key.IsZero() && IsValidCounter(g.Time) }
 
-func (d *differ) diffGrant(old, now *Grant) {
-	if now == nil || now.String() == old.String() {
+func (d *differ) diffGrant(old, now *Spec) {
+	if now.Grant == nil || now.Grant.String() == old.Grant.String() {
 		return
 	}
-	d.addStruct(keyGrant, now, now.isValid(), "the grant")
-	if old == nil {
+	d.setOrRemove(keyGrant, now.Grant, false, now.Grant.isValid())
+	if old.Grant == nil {
 		d.addOp(keyCritical, criticalGrant)
 	}
 }

@@ -3,8 +3,6 @@ package appspec
 import (
 	"maps"
 	"reflect"
-	"slices"
-	"strings"
 
 	"github.com/formthefog/formation/crdt/stmt"
 )
@@ -22,39 +20,13 @@ type Job struct {
 	Added uint64 `cbor:"added,omitempty"`
 }
 
-const (
-	prefixJob     = "job/"
-	keyJobsPaused = "jobspaused"
-)
-
-func (j Job) isValid() bool {
-	return j.Cron != "" && IsValidWord(j.Zone) && IsValidWord(j.Service) && len(j.Command) > 0 && j.Command[0] != "" && j.Seconds < 1<<32
+func isValidJob(name string, j Job) bool {
+	return stmt.IsLabel(name) && j.Cron != "" && IsValidWord(j.Zone) && IsValidWord(j.Service) &&
+		len(j.Command) > 0 && j.Command[0] != "" && j.Seconds < 1<<32
 }
 
 // Equal reports whether two jobs are the same in every field.
 func (j Job) Equal(o Job) bool { return reflect.DeepEqual(j, o) }
-
-func (s *Spec) readJob(key string, raw []byte) bool {
-	var j Job
-	name := strings.TrimPrefix(key, prefixJob)
-	if !stmt.IsLabel(name) || stmt.Unmarshal(raw, &j) != nil || !j.isValid() {
-		return false
-	}
-	if s.Jobs == nil {
-		s.Jobs = map[string]Job{}
-	}
-	s.Jobs[name] = j
-	return true
-}
-
-func (d *differ) diffJobs(old, now map[string]Job) {
-	for _, name := range slices.Sorted(maps.Keys(now)) {
-		if j := now[name]; !j.Equal(old[name]) {
-			d.addStruct(prefixJob+name, j, stmt.IsLabel(name) && j.isValid(), "job %.80q", name)
-		}
-	}
-	removeMissing(d, prefixJob, old, now)
-}
 
 // selectJobs returns a new map with the jobs that a pack has set, or with the others.
 func selectJobs(all map[string]Job, fromPack bool) map[string]Job {
@@ -82,7 +54,7 @@ func (f *Fallback) previousJobs(now map[string]Job) map[string]Job {
 	}
 	out := map[string]Job{}
 	maps.Copy(out, f.Jobs)
-	maps.DeleteFunc(out, func(name string, j Job) bool { return !stmt.IsLabel(name) || !j.isValid() })
+	maps.DeleteFunc(out, func(name string, j Job) bool { return !isValidJob(name, j) })
 	maps.Copy(out, selectJobs(now, false))
 	return out
 }

@@ -1,7 +1,5 @@
 package appspec
 
-const keyReservation = "reservation"
-
 // maxBorrowFactor is how many times its reserved memory a replica may have.
 const maxBorrowFactor = 4
 
@@ -30,14 +28,4 @@ func (s *Spec) BorrowedMemory() uint64 {
 		return 0
 	}
 	return r.Of - max(r.Bytes, r.Of/maxBorrowFactor)
-}
-
-func (d *differ) diffReservation(old, now Reservation) {
-	switch now {
-	case old:
-	case Reservation{}:
-		d.addOp(keyReservation, nil)
-	default:
-		d.addStruct(keyReservation, now, now.isValid(), "a reservation of %d of %d bytes", now.Bytes, now.Of)
-	}
 }

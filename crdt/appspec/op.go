@@ -13,6 +13,7 @@ type Op struct {
 	Value []byte
 }
 
+// IsNull reports whether the value of an op removes its key.
 func IsNull(v []byte) bool { return len(v) == 1 && v[0] == 0xf6 }
 
 // compareOpKeys is the canonical order of keys: the shorter first.
@@ -25,6 +26,7 @@ func FindOp(ops []Op, key string) int {
 	return slices.IndexFunc(ops, func(op Op) bool { return op.Key == key })
 }
 
+// SortOps puts ops into their canonical order.
 func SortOps(ops []Op) {
 	slices.SortFunc(ops, func(a, b Op) int { return compareOpKeys(a.Key, b.Key) })
 }

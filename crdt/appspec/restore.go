@@ -4,7 +4,6 @@ import (
 	"crypto/sha256"
 	"encoding/binary"
 	"slices"
-	"strconv"
 	"strings"
 
 	"github.com/formthefog/formation/crdt/stmt"
@@ -52,13 +51,4 @@ func (r Restore) isValid() bool { return stmt.IsLabel(r.ID) && len(r.Command) <=
 
 func isValidHold(names []string) bool {
 	return len(names) <= MaxSecrets && !slices.ContainsFunc(names, func(n string) bool { return n != UnknownSecrets && !SecretName(strings.TrimPrefix(n, "$")) })
-}
-
-func (d *differ) diffRestores(old, now map[int]Restore) {
-	for slot, r := range now { // any order: sorted at the end
-		if old[slot] != r {
-			d.addStruct(prefixRestore+strconv.Itoa(slot), r, isValidSlot(slot) && r.isValid(), "restore %.80q of replica %d", r.ID, slot)
-		}
-	}
-	removeMissing(d, prefixRestore, old, now)
 }

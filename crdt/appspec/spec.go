@@ -6,16 +6,14 @@
 package appspec
 
 import (
+	"bytes"
 	"fmt"
 	"maps"
-	"math"
 	"slices"
 	"strconv"
 	"strings"
 
 	"github.com/formthefog/formation/crdt/stmt"
-	"github.com/formthefog/formation/internal/fence"
-	"github.com/formthefog/formation/internal/idle"
 	"github.com/formthefog/formation/internal/lists"
 )
 
@@ -25,130 +23,58 @@ type Spec struct {
 	ID    string   // 32 lower base32 characters, see InstanceID
 	Owner stmt.Key // the key that created it
 
-	Name string // DNS label; not unique between owners
-	Pack string // CID of the Formpack
+	Settings
+	Policy
+	Orders
+
+	// The entries of these four belong to different parts, and share one set of names; package release sorts them.
+	Env     map[string]string
+	Labels  map[string]string // a node must have all of them
+	Jobs    map[string]Job    // the scheduled jobs, by name
+	Domains []string          // the rules of the owner's own DNS names; see internal/domain
+
 	// Generation counts the merged changes. Equal statements give an equal Generation, and each
 	// change raises it. It falls only on a freeze, or when a root loses to another of the same
 	// epoch.
-	Generation  uint64
-	Replicas    int // 0…MaxReplicas
-	Phase       Phase
-	Restart     uint64 // raise it to restart the replicas with their disks
-	Recreate    uint64 // raise it to recreate the replicas with empty disks
-	VCPU        int
-	MemoryBytes uint64
-	Reservation Reservation
-	DiskBytes   uint64
-	// Disk names each replica's disk; set it with NameDisk. A node without a disk of this name
-	// creates an empty one. Older versions leave it empty; the name is then derived from Pack,
-	// DiskBytes and Recreate.
-	Disk      string
-	Env       map[string]string
-	SSHKeys   []string          // authorized_keys lines for every user
-	Expose    []string          // "8080/tcp"
-	Labels    map[string]string // a node must have all of them
-	Region    string            // a node must be in it; "" = anywhere
-	Partition string            // keep | stop-minority | fence; "" = keep
-	// Voters are the nodes whose majority counts for stop-minority and fence. They are distinct,
-	// and their number is odd and at most MaxVoters.
-	Voters []stmt.Key
+	Generation uint64
+	// Epoch is the document's epoch, raised by every re-root.
+	Epoch uint64
 	// Term counts the changes of Voters. An Author raises it.
 	Term uint64
-	GPU  string // "model[:n]"; "" = none
-
-	// Operators are the hosts that the owner names: nodes, operators that the root key has assigned, and
-	// keys that vouch for nodes. If there are none, any member node may run the instance, and AnyHost
-	// tells whether the owner has chosen that.
-	Operators []stmt.Key
-	AnyHost   bool
-	// Leaving are nodes that the owner no longer names. They hand their replicas and copies over.
-	Leaving []stmt.Key
-	// Vouches are those of the keys in Operators, or without any the owner's. The View fills them.
-	Vouches []Vouches
-	// OwnerIsPublic means that the owner is a public member: it has a budget. The View fills it.
-	OwnerIsPublic bool
-	// PackProofs show that the owner knows the content of its latest packs; see cmd/internal/node/replicas/packguard.
-	PackProofs []string
-	// PublicChain lets ingress nodes give the instance's signed statements to anybody.
-	PublicChain bool
-	// Domains are the rules of the owner's own DNS names; see internal/domain. They are no part of a release.
-	Domains []string
-	// Private keeps the public ports of Expose from the ingress, as for a copy. Only the owner changes it.
-	Private bool `json:",omitzero"`
-	// Networks decide which of the owner's instances are peers on the mesh; see crdt/reach. Only the owner changes them.
-	Networks []string `json:",omitempty"`
-	// Grant is nil unless the instance is confidential; but see IsConfidential.
-	Grant *Grant
-	// Fence limits the guests; set it with SetFence. Only the owner changes it. A View adds the membership's fence.
-	Fence fence.Fence `json:",omitzero"`
-	// Expired means that the fence's lifetime has ended. A node's View then shows the instance as stopped.
-	Expired bool `json:"-"`
-	// Sleep lets idle replicas sleep until they are asked. Paused makes them sleep at once, and refuse requests.
-	Sleep  idle.Seconds `json:",omitzero"`
-	Paused bool         `json:",omitzero"`
-
-	// Fallback is the release to return to if this one fails. Its maps and slices are never modified.
-	Fallback Fallback
-
-	// Replicate is one of the Replicate constants; "" is like ReplicateOff. Copies is how many nodes
-	// should have each replica's disks, including the replica's own; 0 = DefaultCopies.
-	Replicate string
-	Copies    int
-	// Moves and Takeovers are the owner's last orders, by slot.
-	Moves     map[int]Move
-	Takeovers map[int]Takeover
-
-	// Restores are the unfinished restores, by slot.
-	Restores map[int]Restore
-	// HeldFor lists secrets that the owner has yet to set; "$" in front marks a variable. While it
-	// is not empty, the replicas run no program of the pack.
-	HeldFor []string
-
-	// Needs names the owner's instances that a restore starts before this one. Nodes ignore it.
-	Needs []string
-	// KitKeys marks those SSHKeys that come from a kit of the owner. Nodes ignore it.
-	KitKeys []string
-	// Origin tells the owner and the delegates, and nobody else, which folder or image the instance came from. Build has
-	// the flags that later builds keep. Nodes ignore both.
-	Origin string   `json:",omitempty"`
-	Build  []string `json:",omitempty"`
-
-	// Backups shows how often nodes back the instance up.
-	Backups Backups
-
-	// Jobs are the scheduled jobs, by name. While JobsPaused is set, they run only on request.
-	Jobs       map[string]Job
-	JobsPaused bool
-
-	// Delegates are other keys that may change the instance. They cannot delete it or change its
-	// delegates. An Author sorts them.
-	Delegates []stmt.Key
-
-	// Unknown has the keys that this version cannot read, as canonical CBOR. An Author preserves
-	// them.
-	Unknown map[string][]byte
 	// Critical lists the unknown keys that the owner marked as critical. If there are any, a node
 	// must not claim the instance.
 	Critical []string
+
+	// A View fills the rest.
+
+	// Vouches are those of the keys in Operators, or without any the owner's.
+	Vouches []Vouches
+	// OwnerIsPublic means that the owner is a public member: it has a budget.
+	OwnerIsPublic bool
+	// Expired means that the fence's lifetime has ended. A node's View then shows the instance as stopped.
+	Expired bool `json:"-"`
 	// Frozen means that two different statements were signed for one change. The spec then has the
 	// values of its root, until the owner publishes a higher epoch.
 	Frozen bool
-	// Epoch is the document's epoch, raised by every re-root.
-	Epoch uint64
-	// ChangedBy is the owner or delegate that signed the last accepted change. The View fills it.
+	// ChangedBy is the owner or delegate that signed the last accepted change.
 	ChangedBy stmt.Key
-	// Turns is filled by the View, and kept in the record of a deletion.
+	// Turns is also kept in the record of a deletion.
 	Turns Turns `json:"-"`
 }
 
-// Phase is the state that an owner wants for an instance.
-type Phase string
-
-// The wanted phases. A zero Phase reads as PhaseRunning.
-const (
-	PhaseRunning Phase = "running"
-	PhaseStopped Phase = "stopped"
-)
+var specKeys = []key{
+	entries("env/", func(s *Spec) *map[string]string { return &s.Env }, readName, stmt.Text, func(_, _ string) bool { return true }),
+	entries(PrefixLabel, func(s *Spec) *map[string]string { return &s.Labels }, readName, stmt.Text, isValidLabel),
+	entries("job/", func(s *Spec) *map[string]Job { return &s.Jobs }, readName, readStruct[Job], isValidJob),
+	list("domains", func(s *Spec) *[]string { return &s.Domains }, readTexts, anyValue).ofOwner(), // or a delegate could take another instance's name
+	value("term", func(s *Spec) *uint64 { return &s.Term }, stmt.Uint, IsValidCounter).ofOwner(),
+	value(KeyGeneration, func(s *Spec) *uint64 { return &s.Generation }, stmt.Uint, IsValidCounter).signedBy(nil),
+	{name: keyCritical, read: func(_ *Spec, _ string, raw []byte) bool {
+		return bytes.Equal(raw, criticalGrant) || bytes.Equal(raw, criticalFence)
+	}},
+	{name: KeyTurns, read: skipValue, isOwners: true},
+	{name: KeyMarks, read: skipValue},
+}
 
 // A partition contract decides what a replica does when the swarm splits.
 const (
@@ -212,56 +138,22 @@ const (
 	MaxCounter = 1<<53 - 1
 )
 
-func isValidPack(s string) bool     { return s == "" || stmt.IsCID(s) }
-func isValidReplicas(n int) bool    { return n >= 0 && n <= MaxReplicas }
-func isValidSlot(n int) bool        { return n >= 0 && n < MaxReplicas }
-func isValidVCPU(n int) bool        { return n >= 0 && n <= MaxVCPU }
-func isValidMemory(n uint64) bool   { return n <= MaxMemory }
-func isValidDisk(n uint64) bool     { return n <= MaxDisk }
-func IsValidCounter(n uint64) bool  { return n <= MaxCounter }
+func isValidPack(s string) bool   { return s == "" || stmt.IsCID(s) }
+func isValidReplicas(n int) bool  { return n >= 0 && n <= MaxReplicas }
+func isValidSlot(n int) bool      { return n >= 0 && n < MaxReplicas }
+func isValidVCPU(n int) bool      { return n >= 0 && n <= MaxVCPU }
+func isValidMemory(n uint64) bool { return n <= MaxMemory }
+func isValidDisk(n uint64) bool   { return n <= MaxDisk }
+
+// IsValidCounter reports whether n is at most MaxCounter.
+func IsValidCounter(n uint64) bool { return n <= MaxCounter }
+
+// IsValidWord reports whether s has at most MaxWord bytes.
 func IsValidWord(s string) bool     { return len(s) <= MaxWord }
 func isValidLabel(k, v string) bool { return k != "" && IsValidWord(k) && IsValidWord(v) }
 func anyValue[T any](T) bool        { return true }
 func isValidVoters(v []stmt.Key) bool {
 	return len(v)%2 == 1 && len(v) <= MaxVoters && len(lists.Unique(v)) == len(v) && !slices.Contains(v, stmt.Key{})
-}
-func anyPair(_, _ string) bool { return true }
-
-// setIfValid decodes raw into p and reports true, unless decoding fails or good rejects the value.
-func setIfValid[T any](p *T, raw []byte, read func([]byte) (T, error), good func(T) bool) bool {
-	v, err := read(raw)
-	if err != nil || !good(v) {
-		return false
-	}
-	*p = v
-	return true
-}
-
-func readInt(raw []byte) (int, error) {
-	n, err := stmt.Uint(raw)
-	return int(min(n, math.MaxInt)), err
-}
-
-func readTexts(raw []byte) (list []string, err error) {
-	err = stmt.Elements(raw, func(v []byte) error {
-		s, err := stmt.Text(v)
-		list = append(list, s)
-		return err
-	})
-	return list, err
-}
-
-func readStruct[T any](raw []byte) (v T, err error) {
-	err = stmt.Unmarshal(raw, &v)
-	return v, err
-}
-
-func ReadKeys(raw []byte) (list []stmt.Key, err error) {
-	err = stmt.Elements(raw, func(v []byte) error {
-		list = append(list, stmt.Key{})
-		return list[len(list)-1].UnmarshalCBOR(v)
-	})
-	return list, err
 }
 
 // Validate returns an error for a spec that an Author must not sign.
@@ -313,13 +205,12 @@ func (s *Spec) Validate() error {
 // Clone returns a copy that shares nothing that a caller may modify.
 func (s *Spec) Clone() Spec {
 	c := *s
-	c.Env, c.Labels, c.Unknown = maps.Clone(s.Env), maps.Clone(s.Labels), maps.Clone(s.Unknown)
-	c.Delegates, c.Leaving, c.PackProofs = slices.Clone(s.Delegates), slices.Clone(s.Leaving), slices.Clone(s.PackProofs)
-	c.SSHKeys, c.Expose, c.Operators = slices.Clone(s.SSHKeys), slices.Clone(s.Expose), slices.Clone(s.Operators)
-	c.Voters, c.Restores, c.HeldFor = slices.Clone(s.Voters), maps.Clone(s.Restores), slices.Clone(s.HeldFor)
-	c.Moves, c.Takeovers, c.Jobs = maps.Clone(s.Moves), maps.Clone(s.Takeovers), maps.Clone(s.Jobs)
-	c.Domains, c.Needs, c.KitKeys = slices.Clone(s.Domains), slices.Clone(s.Needs), slices.Clone(s.KitKeys)
-	c.Build, c.Networks = slices.Clone(s.Build), slices.Clone(s.Networks)
+	c.Delegates, c.Unknown = slices.Clone(s.Delegates), maps.Clone(s.Unknown)
+	for _, k := range keys {
+		if k.detach != nil {
+			k.detach(&c)
+		}
+	}
 	return c
 }
 

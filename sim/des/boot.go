@@ -98,8 +98,9 @@ func (s *Sim) Boot(w Workload) {
 
 func (s *Sim) workloadSpec(w Workload, i int) appspec.Spec {
 	out := appspec.Spec{
-		Name: fmt.Sprint("app-", i), Pack: PackName(i + 1), Replicas: w.Replicas, Phase: appspec.PhaseRunning,
-		VCPU: w.VCPU, MemoryBytes: w.Memory, Partition: w.Partition,
+		Policy:   appspec.Policy{Name: fmt.Sprint("app-", i), Replicas: w.Replicas},
+		Settings: appspec.Settings{Pack: PackName(i + 1), VCPU: w.VCPU, MemoryBytes: w.Memory, Partition: w.Partition},
+		Orders:   appspec.Orders{Phase: appspec.PhaseRunning},
 	}
 	if out.Replicate = w.Replicate; out.HasCopies() {
 		out.Labels = map[string]string{plan.CopiesLabel: plan.CopiesKept}

@@ -67,7 +67,11 @@ func newFakeSwarm(t *testing.T, change func(node int, a answers)) fakeSwarm {
 	o := newOwner(1, 0)
 	au, err := authors.New(o.key, r.network, nil)
 	must(t, err)
-	id, made, err := au.Create(appspec.Spec{Name: "web", Pack: des.PackName(1), Replicas: 2, Phase: appspec.PhaseRunning})
+	id, made, err := au.Create(appspec.Spec{
+		Policy:   appspec.Policy{Name: "web", Replicas: 2},
+		Settings: appspec.Settings{Pack: des.PackName(1)},
+		Orders:   appspec.Orders{Phase: appspec.PhaseRunning},
+	})
 	must(t, err)
 	o.acked, o.named["web"], r.owners = made, id, []*owner{o}
 	var list []map[string]any

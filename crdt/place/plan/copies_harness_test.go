@@ -48,8 +48,11 @@ var db0 = Slot{"db", 0}
 func newCopySwarm(t *testing.T, nodes int) *copySwarm {
 	c := &copySwarm{t: t, now: time.Hour, dead: map[stmt.Key]time.Duration{}, hosts: map[int]*copyHost{}}
 	c.spec = appspec.Spec{
-		ID: "db", Name: "db", Owner: stmt.Key{99}, Pack: "A", Generation: 1, Replicas: 1, Phase: appspec.PhaseRunning, VCPU: 1, MemoryBytes: 1 << 30, DiskBytes: 10 << 30,
-		Replicate: appspec.ReplicateSync, Labels: map[string]string{CopiesLabel: CopiesKept},
+		ID: "db", Owner: stmt.Key{99}, Generation: 1,
+		Policy:   appspec.Policy{Name: "db", Replicas: 1, Replicate: appspec.ReplicateSync},
+		Settings: appspec.Settings{Pack: "A", VCPU: 1, MemoryBytes: 1 << 30, DiskBytes: 10 << 30},
+		Orders:   appspec.Orders{Phase: appspec.PhaseRunning},
+		Labels:   map[string]string{CopiesLabel: CopiesKept},
 	}
 	for salt := 0; ; salt++ {
 		c.nodes = nil

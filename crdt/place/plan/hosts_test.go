@@ -173,7 +173,10 @@ func TestTenThousandMembersMoveNoReplicaThatNamesItsHosts(t *testing.T) {
 	}
 	author, err := authors.New(owner, network, nil)
 	apply(nil, err)
-	id, raws, err := author.Create(appspec.Spec{Name: "db", Pack: pack, Replicas: 2, Operators: []stmt.Key{stmt.KeyOf(host)}})
+	id, raws, err := author.Create(appspec.Spec{
+		Policy:   appspec.Policy{Name: "db", Replicas: 2, Operators: []stmt.Key{stmt.KeyOf(host)}},
+		Settings: appspec.Settings{Pack: pack},
+	})
 	apply(raws, err)
 	join := func(key ed25519.PrivateKey, memory, generation uint64, accept string) {
 		registers := crdt.NewRegisters(key, network, 0)
@@ -200,7 +203,7 @@ func TestTenThousandMembersMoveNoReplicaThatNamesItsHosts(t *testing.T) {
 		join(keyOf(n), 4<<40, 9, AcceptLabelOf(true, nil))
 		author, err := authors.New(keyOf(n), network, nil)
 		apply(nil, err)
-		_, raws, err := author.Create(appspec.Spec{Name: "flood", Pack: pack})
+		_, raws, err := author.Create(appspec.Spec{Policy: appspec.Policy{Name: "flood"}, Settings: appspec.Settings{Pack: pack}})
 		apply(raws, err)
 	}
 	state.View()

@@ -12,8 +12,10 @@ import (
 
 func signedBefore() appspec.Spec {
 	return appspec.Spec{
-		Name: "web", Pack: "bafypack", DiskBytes: 5 << 30, Recreate: 2, Restart: 3, VCPU: 2, MemoryBytes: 512 << 20,
-		Env: map[string]string{"A": "1"}, SSHKeys: []string{"ssh-ed25519 k"}, Expose: []string{"8080/tcp"},
+		Policy:   appspec.Policy{Name: "web", SSHKeys: []string{"ssh-ed25519 k"}},
+		Settings: appspec.Settings{Pack: "bafypack", DiskBytes: 5 << 30, VCPU: 2, MemoryBytes: 512 << 20, Expose: []string{"8080/tcp"}},
+		Orders:   appspec.Orders{Recreate: 2, Restart: 3},
+		Env:      map[string]string{"A": "1"},
 	}
 }
 

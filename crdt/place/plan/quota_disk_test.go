@@ -27,7 +27,12 @@ func (c *copySwarm) ship(pack string, disk, volumes uint64) {
 // withWeb returns the world with a further instance, which no node has claimed.
 func (c *copySwarm) withWeb(gib uint64) World {
 	w := c.world()
-	w.Instances = append(w.Instances, appspec.Spec{ID: "web", Name: "web", Owner: c.spec.Owner, Replicas: 1, Phase: appspec.PhaseRunning, DiskBytes: gib << 30})
+	w.Instances = append(w.Instances, appspec.Spec{
+		ID: "web", Owner: c.spec.Owner,
+		Policy:   appspec.Policy{Name: "web", Replicas: 1},
+		Orders:   appspec.Orders{Phase: appspec.PhaseRunning},
+		Settings: appspec.Settings{DiskBytes: gib << 30},
+	})
 	return w
 }
 

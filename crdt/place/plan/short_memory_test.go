@@ -48,7 +48,10 @@ func TestNodeThatIsShortOfMemoryKeepsItsReplicasAndGetsNoMore(t *testing.T) {
 
 func TestANodeTakesSleepersWhileItHasRoomToWakeOne(t *testing.T) {
 	n := &crdt.Node{Total: crdt.Resources{CPUs: 1, Memory: 2 << 30, Disk: 1 << 40}}
-	for want, s := range map[int]*appspec.Spec{4: {Sleep: 10, Partition: appspec.PartitionFence}, 49: {Sleep: 10}} {
+	for want, s := range map[int]*appspec.Spec{4: {
+		Policy:   appspec.Policy{Sleep: 10},
+		Settings: appspec.Settings{Partition: appspec.PartitionFence},
+	}, 49: {Policy: appspec.Policy{Sleep: 10}}} {
 		s.MemoryBytes = 512 << 20
 		used, count := crdt.Resources{}, 0
 		for ; noRoomReason(n, used, s) == ""; count++ {

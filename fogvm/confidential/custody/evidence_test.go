@@ -221,7 +221,12 @@ func TestTheHashOfALaunchNeverChanges(t *testing.T) {
 	w := New(t, run.ConfidentialOn)
 	pack, _, err := w.Roots(w.Spec().Pack).Pack(w.Spec().Pack)
 	w.Must(err)
-	spec := appspec.Spec{ID: strings.Repeat("a", 32), Owner: Key("owner"), Name: "db", Pack: "pack", Env: map[string]string{"B": "2", "A": "1"}, Expose: []string{"80/tcp"}}
+	spec := appspec.Spec{
+		ID: strings.Repeat("a", 32), Owner: Key("owner"),
+		Policy:   appspec.Policy{Name: "db"},
+		Settings: appspec.Settings{Pack: "pack", Expose: []string{"80/tcp"}},
+		Env:      map[string]string{"B": "2", "A": "1"},
+	}
 	l := custody.ReplicaLaunch(w.State.View(), &spec, pack, 1)
 	l.Variables = []string{"TOKEN"}
 	if got := l.HostData(); hex.EncodeToString(got[:]) != "55995b6201a2669e7b3cfa6e5f89ffb3955e08c7b51794ad6cf0eac1127d0562" {

@@ -71,7 +71,8 @@ func newSite(t *testing.T, cfg rootnode.RunConfig) *site {
 	s.Must(err)
 	s.roots = custody.Roots{rawPack, rawBase}
 	id, raws, err := s.Author.Create(appspec.Spec{
-		Name: "app", Pack: packID.String(), Replicas: 2, Operators: []stmt.Key{custodytest.Key("n1")}, Grant: custody.NewGrant(grantTime, true),
+		Policy:   appspec.Policy{Name: "app", Replicas: 2, Operators: []stmt.Key{custodytest.Key("n1")}, Grant: custody.NewGrant(grantTime, true)},
+		Settings: appspec.Settings{Pack: packID.String()},
 	})
 	s.Apply(raws, err)
 	s.Instance = id

@@ -28,7 +28,7 @@ func TestNamesOfAProject(t *testing.T) {
 	ask := b.serveNames()
 	var db string
 	for _, name := range []string{"my-db", "blog-my-db", "shop-my-db"} {
-		id, raws, err := w.olga.Create(appspec.Spec{Name: name, Replicas: 2})
+		id, raws, err := w.olga.Create(appspec.Spec{Policy: appspec.Policy{Name: name, Replicas: 2}})
 		w.publishAll(raws, err)
 		db = id
 	}
@@ -94,7 +94,7 @@ func TestAnAppStartsAHandshakeWithATask(t *testing.T) {
 	}{
 		"a task":                       {other: appspec.Spec{Env: task}, starts: true},
 		"not with another app":         {},
-		"not if the app itself sleeps": {own: appspec.Spec{Sleep: 60}, other: appspec.Spec{Env: task}},
+		"not if the app itself sleeps": {own: appspec.Spec{Policy: appspec.Policy{Sleep: 60}}, other: appspec.Spec{Env: task}},
 	} {
 		t.Run(name, func(t *testing.T) {
 			w := newWorld(t)

@@ -15,7 +15,11 @@ import (
 
 // While volumes are being restored, no program of the pack runs that could initialise them.
 func TestNothingRunsWhileVolumesAreAwaited(t *testing.T) {
-	spec := &appspec.Spec{ID: "id", Name: "db", Env: map[string]string{guestwire.VolumesVariable: guestwire.VolumesAwaited, guestwire.VolumesCommand: "form restore 'my db'"}}
+	spec := &appspec.Spec{
+		ID:     "id",
+		Policy: appspec.Policy{Name: "db"},
+		Env:    map[string]string{guestwire.VolumesVariable: guestwire.VolumesAwaited, guestwire.VolumesCommand: "form restore 'my db'"},
+	}
 	root := &rootnode.Root{Run: rootnode.RunConfig{Entrypoint: []string{"postgres"}, Init: guestwire.InitSystemd}}
 	g := guestConfig(spec, root, 0)
 	if len(g.Entrypoint) > 0 || g.Init != guestwire.InitAgent || g.Hold == nil {
@@ -36,7 +40,7 @@ func TestNothingRunsWhileSecretsAreMissing(t *testing.T) {
 		"set: DB, the variables from its compose file": {"DB", run.VariablesSecret(0), run.VariablesSecret(1)},
 		"form start db": {appspec.UnknownSecrets},
 	} {
-		g := guestConfig(&appspec.Spec{Name: "db", HeldFor: names}, root, 0)
+		g := guestConfig(&appspec.Spec{Policy: appspec.Policy{Name: "db"}, Orders: appspec.Orders{HeldFor: names}}, root, 0)
 		if len(g.Entrypoint) > 0 || g.Health != nil || g.Init != guestwire.InitAgent || g.Hold == nil || g.Hold.Code != codes.Held || !strings.Contains(g.Hold.Reason, says) {
 			t.Errorf("held for %v: the guest gets %+v with the hold %+v; want no program, and %q", names, g, g.Hold, says)
 		} else if got := codes.FromText(g.Hold.Reason).Code; got != codes.Held {
@@ -48,7 +52,7 @@ func TestNothingRunsWhileSecretsAreMissing(t *testing.T) {
 // Every setting of a pack reaches the guest. A new field must be passed on, or be listed here with
 // a reason.
 func TestPackArrivesInTheGuest(t *testing.T) {
-	spec := &appspec.Spec{ID: "id", Name: "shop", SSHKeys: []string{"ssh-ed25519 OWNER"}}
+	spec := &appspec.Spec{ID: "id", Policy: appspec.Policy{Name: "shop", SSHKeys: []string{"ssh-ed25519 OWNER"}}}
 	convert := func(c rootnode.RunConfig) guestwire.Config {
 		return guestConfig(spec, &rootnode.Root{Name: "web", Run: c}, 1)
 	}

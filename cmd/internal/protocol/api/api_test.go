@@ -183,8 +183,11 @@ func (f *fake) create(owner ed25519.PrivateKey) (*crdt.Author, string) {
 		f.t.Fatal(err)
 	}
 	id, raws, err := a.Create(appspec.Spec{
-		Name: "web", Pack: "bafyreigdyrzt5sfp7udm7hu76uh7y26nf3efuylqabf3oclgtqy55fbzdi", Replicas: 2, Phase: appspec.PhaseRunning,
-		VCPU: 1, MemoryBytes: 512 << 20, DiskBytes: 5 << 30,
+		Policy: appspec.Policy{Name: "web", Replicas: 2},
+		Settings: appspec.Settings{
+			Pack: "bafyreigdyrzt5sfp7udm7hu76uh7y26nf3efuylqabf3oclgtqy55fbzdi", VCPU: 1, MemoryBytes: 512 << 20, DiskBytes: 5 << 30,
+		},
+		Orders: appspec.Orders{Phase: appspec.PhaseRunning},
 	})
 	if err != nil {
 		f.t.Fatal(err)

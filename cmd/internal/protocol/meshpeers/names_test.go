@@ -64,7 +64,10 @@ func party(c *crdt.Claim) reach.Party {
 // An IPv4 address goes to the first valid claimant. An IPv6 address follows from the identity.
 func TestAddressesInNames(t *testing.T) {
 	s := spaceOf(t)
-	w := &swarm{claims: map[string][]crdt.Claim{}, rank: map[stmt.Key]uint64{node(1): 2, node(2): 1}, specs: []appspec.Spec{{ID: "a", Name: "app", Owner: owner, Replicas: 2}}}
+	w := &swarm{claims: map[string][]crdt.Claim{}, rank: map[stmt.Key]uint64{node(1): 2, node(2): 1}, specs: []appspec.Spec{{
+		ID: "a", Owner: owner,
+		Policy: appspec.Policy{Name: "app", Replicas: 2},
+	}}}
 	one := w.claim("a", 0, 1)
 	one.Address, one.Address6 = s.Candidate4(party(one).Identity(), 3).String(), "fd00::bad"
 	two := w.claim("a", 1, 2)
@@ -94,7 +97,10 @@ func TestAddressesInNames(t *testing.T) {
 // A dead node's replica leaves the answers at once. Its replacement appears when it is ready.
 func TestReplicaDies(t *testing.T) {
 	s := spaceOf(t)
-	w := &swarm{claims: map[string][]crdt.Claim{}, rank: map[stmt.Key]uint64{}, specs: []appspec.Spec{{ID: "a", Name: "app", Owner: owner, Replicas: 2}}}
+	w := &swarm{claims: map[string][]crdt.Claim{}, rank: map[stmt.Key]uint64{}, specs: []appspec.Spec{{
+		ID: "a", Owner: owner,
+		Policy: appspec.Policy{Name: "app", Replicas: 2},
+	}}}
 	w.claim("a", 0, 1)
 	w.claim("a", 1, 2)
 	server, err := dns.New(dns.Config{Zone: names.Zone})
@@ -134,7 +140,7 @@ func BenchmarkNamesOfTenThousand(b *testing.B) {
 	w := &swarm{claims: map[string][]crdt.Claim{}, rank: map[stmt.Key]uint64{}}
 	for i := range 10_000 {
 		id := fmt.Sprintf("instance%d", i)
-		w.specs = append(w.specs, appspec.Spec{ID: id, Name: strings.ToLower(id), Owner: stmt.Key{'o', byte(i % 50)}, Replicas: 2})
+		w.specs = append(w.specs, appspec.Spec{ID: id, Owner: stmt.Key{'o', byte(i % 50)}, Policy: appspec.Policy{Name: strings.ToLower(id), Replicas: 2}})
 		for slot := range 2 {
 			c := w.claim(id, slot, byte(i+slot))
 			c.Owner, c.Address = w.specs[i].Owner, s.Candidate4(party(c).Identity(), 0).String()

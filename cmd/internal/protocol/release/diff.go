@@ -121,30 +121,31 @@ func DiffValues(kind string, from, to map[string]string) (changes []Change) {
 
 // describe returns the values of a spec's release as text, by kind and name.
 func describe(s appspec.Spec) map[string]map[string]string {
+	r := Of(s)
 	settings := map[string]string{
-		"CPUs": strconv.Itoa(s.VCPU), "memory": phrase.Memory(s.MemoryBytes, s.BorrowedMemory()), "storage": phrase.Bytes(s.DiskBytes),
-		"ports": strings.Join(s.Expose, ", "), "partition": s.Partition, "GPU": s.GPU,
+		"CPUs": strconv.Itoa(r.VCPU), "memory": phrase.Memory(r.MemoryBytes, s.BorrowedMemory()), "storage": phrase.Bytes(r.DiskBytes),
+		"ports": strings.Join(r.Expose, ", "), "partition": r.Partition, "GPU": r.GPU,
 	}
 	maps.DeleteFunc(settings, func(_, value string) bool { return value == "" })
 	jobs, domains := map[string]string{}, map[string]string{}
-	for name, j := range copyEntries(nil, s.Jobs, Release, partOfJob) { // any order: the keys are independent
+	for name, j := range r.Jobs { // any order: the keys are independent
 		jobs[name] = strings.TrimSpace(j.Cron+" "+j.Zone) + ": " + phrase.CommandLine(jobspec.ShowCommand(j.Command)...)
 		if j.Seconds > 0 {
 			jobs[name] += fmt.Sprintf(" (at most %d s)", j.Seconds)
 		}
 	}
-	for _, r := range Domains(s, Release) {
-		r.FromFile = false
-		domains[r.Address()] = r.String()
+	for _, rule := range r.Domains {
+		rule.FromFile = false
+		domains[rule.Address()] = rule.String()
 	}
 	return map[string]map[string]string{
-		KindPack: {"": s.Pack}, KindDisk: {"": DiskOf(s)}, KindSetting: settings, KindVariable: Variables(s), KindJob: jobs, KindDomain: domains,
+		KindPack: {"": r.Pack}, KindDisk: {"": r.Disk}, KindSetting: settings, KindVariable: Variables(s), KindJob: jobs, KindDomain: domains,
 	}
 }
 
 // Variables returns the variables that tell a spec's release from others.
 func Variables(s appspec.Spec) map[string]string {
-	vars := copyEntries(nil, s.Env, Release, partOfVariable)
+	vars := selectEntries(s.Env, isReleaseVariable)
 	delete(vars, KeepDiskVariable)
 	return vars
 }

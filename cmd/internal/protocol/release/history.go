@@ -181,7 +181,7 @@ func AsKept(s crdt.Secret) crdt.KeptSecret {
 func ChangedSecrets(before, after []crdt.Secret) (changes []crdt.SecretChange) {
 	was, now := byName(before), byName(after)
 	for _, name := range slices.Sorted(maps.Keys(byName(slices.Concat(before, after)))) {
-		if old := was[name]; old.Sum != now[name].Sum && PartOfSecret(name) == Release {
+		if old := was[name]; old.Sum != now[name].Sum && IsAppSecret(name) {
 			old.Name = name
 			changes = append(changes, crdt.SecretChange{Was: AsKept(old), Now: now[name].Sum})
 		}

@@ -1,10 +1,10 @@
 package release
 
 import (
+	"cmp"
 	"crypto/ed25519"
 	"crypto/sha256"
 	"fmt"
-	"maps"
 	"reflect"
 	"slices"
 	"strings"
@@ -18,32 +18,67 @@ import (
 	"github.com/formthefog/formation/crdt/stmt"
 )
 
-func TestEveryFieldOfASpecHasOnePart(t *testing.T) {
-	left := slices.Concat(slices.Collect(maps.Values(fields))...)
-	for f := range reflect.TypeFor[appspec.Spec]().Fields() {
-		if at := slices.Index(left, f.Name); at >= 0 {
-			left = slices.Delete(left, at, at+1)
-		} else {
-			t.Errorf("Spec.%s is neither release, policy nor order; add it to fields in parts.go", f.Name)
-		}
+// A new field of appspec.Settings must pass this test.
+func TestEverySettingIsSignedShownAndUndone(t *testing.T) {
+	const pack = "bafyreigdyrzt5sfp7udm7hu76uh7y26nf3efuylqabf3oclgtqy55fbzdi"
+	before := appspec.Spec{Settings: appspec.Settings{Pack: pack, MemoryBytes: 1 << 30}, Orders: appspec.Orders{Phase: appspec.PhaseRunning}}
+	samples := map[string]any{
+		"Pack":        "bafyreiga2o5b2veasi7upx4pb7ilozfu3vchetin6gqavqbi3ea64jpaum",
+		"Reservation": appspec.Reservation{Bytes: 1 << 29, Of: 1 << 30},
+		"MemoryBytes": 2 << 30,
 	}
-	if len(left) > 0 {
-		t.Errorf("these are no fields, or have two parts: %v", left)
+	byKind := map[reflect.Kind]any{reflect.String: "a", reflect.Slice: []string{"a"}, reflect.Bool: true}
+	reread := func(s appspec.Spec) appspec.Spec {
+		raw, err := crdt.EncodeSpec(s)
+		if err == nil {
+			s, err = crdt.DecodeSpec(raw)
+		}
+		if err != nil {
+			t.Fatal(err)
+		}
+		return s
+	}
+	for f := range reflect.TypeFor[appspec.Settings]().Fields() {
+		set := before
+		sample := cmp.Or(samples[f.Name], byKind[f.Type.Kind()], any(2))
+		reflect.ValueOf(&set.Settings).Elem().FieldByIndex(f.Index).Set(reflect.ValueOf(sample).Convert(f.Type))
+		if !reflect.DeepEqual(reread(set).Settings, set.Settings) {
+			t.Errorf("%s is not signed: add it to settingKeys in crdt/appspec/settings.go", f.Name)
+		}
+		if len(Diff(before, set)) == 0 {
+			t.Errorf("form releases would not show a change of %s: add it to describe in diff.go", f.Name)
+		}
+		if f.Tag.Get("cbor") == "-" {
+			continue
+		}
+		if set.ReleaseID() == before.ReleaseID() {
+			t.Errorf("a change of %s would get no trial: add it to ReleaseID in crdt/appspec/settings.go", f.Name)
+		}
+		next := before
+		if err := next.SetFallback(&set, nil, time.Minute); err != nil {
+			t.Fatal(err)
+		}
+		next = reread(next)
+		if previous, _ := next.Previous(); !reflect.DeepEqual(previous.Settings, set.Settings) {
+			t.Errorf("the nodes would return to %+v, want %+v", previous.Settings, set.Settings)
+		}
 	}
 }
 
-func TestCopyOfAReleaseKeepsPolicyAndOrders(t *testing.T) {
+func TestApplyingAReleaseKeepsPolicyAndOrders(t *testing.T) {
 	spec := func(release, rest string) appspec.Spec {
 		return appspec.Spec{
-			Pack: release, Disk: release + ".0", Region: rest, HeldFor: []string{rest},
-			Env:     map[string]string{release: "1", "FORM_STOPPED": rest},
-			Labels:  map[string]string{"formd.volumes": release, "formd.passwords": rest, "formd.jobs": "run"},
-			Jobs:    map[string]appspec.Job{"of-" + release: {FromPack: true}, rest: {}},
-			Domains: []string{rest + ".added.test", release + ".test file"},
+			Settings: appspec.Settings{Pack: release, Disk: release + ".0"},
+			Policy:   appspec.Policy{Region: rest},
+			Orders:   appspec.Orders{HeldFor: []string{rest}},
+			Env:      map[string]string{release: "1", "FORM_STOPPED": rest},
+			Labels:   map[string]string{"formd.volumes": release, "formd.passwords": rest, "formd.jobs": "run"},
+			Jobs:     map[string]appspec.Job{"of-" + release: {FromPack: true}, rest: {}},
+			Domains:  []string{rest + ".added.test", release + ".test file"},
 		}
 	}
 	got := spec("new", "new")
-	Copy(&got, spec("old", "old"), Release)
+	Of(spec("old", "old")).ApplyTo(&got)
 	if !reflect.DeepEqual(got, spec("old", "new")) {
 		t.Errorf("got  %+v\nwant %+v", got, spec("old", "new"))
 	}
@@ -94,11 +129,11 @@ func TestSecretsGoBackUnlessTheOwnerHasRotatedThem(t *testing.T) {
 func TestHistoryHasRisingNumbersAndEndsWithTheSpec(t *testing.T) {
 	owner, ci := stmt.Key{1}, stmt.Key{2}
 	record := func(signer stmt.Key, number int, pack string) crdt.Record {
-		return crdt.Record{Signer: signer, Author: signer, Number: number, Verb: "ship", Spec: appspec.Spec{Pack: pack}}
+		return crdt.Record{Signer: signer, Author: signer, Number: number, Verb: "ship", Spec: appspec.Spec{Settings: appspec.Settings{Pack: pack}}}
 	}
 	records := []crdt.Record{record(owner, 1, "a"), record(owner, 2, "b"), record(ci, 2, "at-once"), record(ci, 1<<30, "forged")}
 	got := ""
-	h := ReadHistory(records, appspec.Spec{Owner: owner, Generation: 4, Pack: "merged"}, nil)
+	h := ReadHistory(records, appspec.Spec{Owner: owner, Generation: 4, Settings: appspec.Settings{Pack: "merged"}}, nil)
 	if at := h.FindPrevious(nil); at != 0 {
 		t.Errorf("a rollback leads to index %d, and not before the releases that have merged", at)
 	}
@@ -111,7 +146,7 @@ func TestHistoryHasRisingNumbersAndEndsWithTheSpec(t *testing.T) {
 }
 
 func TestAReleaseWithTwoRecordsCountsOnceInEitherOrder(t *testing.T) {
-	spec := appspec.Spec{Pack: "a"}
+	spec := appspec.Spec{Settings: appspec.Settings{Pack: "a"}}
 	shipped, standIn := crdt.Record{Number: 1, Verb: "ship", Spec: spec}, crdt.Record{Number: 1, Spec: spec}
 	for _, records := range [][]crdt.Record{{shipped, standIn}, {standIn, shipped}} {
 		if h := ReadHistory(records, spec, nil); len(h) != 1 || h[0].Verb != "ship" {
@@ -145,14 +180,14 @@ func TestNodesKeepEarlierPacksAndThoseOfRecentDeletions(t *testing.T) {
 	}
 	au, err := authors.New(key, network, nil)
 	must(err)
-	id, raws, err := au.Create(appspec.Spec{Name: "web", Pack: second})
+	id, raws, err := au.Create(appspec.Spec{Policy: appspec.Policy{Name: "web"}, Settings: appspec.Settings{Pack: second}})
 	submit(raws, err)
-	submit(au.SignRecord(crdt.Record{Number: 1, Spec: appspec.Spec{ID: id, Pack: first}}))
+	submit(au.SignRecord(crdt.Record{Number: 1, Spec: appspec.Spec{ID: id, Settings: appspec.Settings{Pack: first}}}))
 	expect(now)
 	must(node.SetNode(t.Context(), crdt.Node{Holds: []string{second}}))
 	expect(now, first)
 	submit(au.Delete(id))
-	submit(au.SignRecord(crdt.Record{Number: 1, Time: now, Spec: appspec.Spec{ID: id, Pack: second}, Deleted: true}))
+	submit(au.SignRecord(crdt.Record{Number: 1, Time: now, Spec: appspec.Spec{ID: id, Settings: appspec.Settings{Pack: second}}, Deleted: true}))
 	expect(now, second)
 	expect(now.Add(deletedPackLife))
 }

@@ -75,7 +75,10 @@ func TestRestoredNodeTakesNoSlots(t *testing.T) {
 	must(t, err)
 	for n := range instances {
 		name := fmt.Sprint("app-", n)
-		_, raws, err := a.Create(appspec.Spec{Name: name, Pack: l.add(name, store.RunConfig{}), Replicas: 1, VCPU: 1, MemoryBytes: 256 << 20, DiskBytes: 1 << 30})
+		_, raws, err := a.Create(appspec.Spec{
+			Policy:   appspec.Policy{Name: name, Replicas: 1},
+			Settings: appspec.Settings{Pack: l.add(name, store.RunConfig{}), VCPU: 1, MemoryBytes: 256 << 20, DiskBytes: 1 << 30},
+		})
 		must(t, err)
 		if _, err := disk.Submit(context.Background(), raws...); err != nil {
 			t.Fatal(err)

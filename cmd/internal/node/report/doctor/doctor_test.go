@@ -38,7 +38,11 @@ func TestDoctorFindingsAndFixes(t *testing.T) {
 		return []peerReport{{peer: key(2)}, w}
 	}
 	vote := func(name string, voters, dead, gone byte) plan.VoterHealth {
-		e := plan.VoterHealth{Spec: &appspec.Spec{ID: strings.Repeat(name, 40), Name: name, Partition: appspec.PartitionFence}}
+		e := plan.VoterHealth{Spec: &appspec.Spec{
+			ID:       strings.Repeat(name, 40),
+			Policy:   appspec.Policy{Name: name},
+			Settings: appspec.Settings{Partition: appspec.PartitionFence},
+		}}
 		for n := range voters {
 			switch k := key(n + 1); {
 			case n < dead:
@@ -116,7 +120,11 @@ func TestDoctorFindingsAndFixes(t *testing.T) {
 		{"no majority is left", votersCheck(votes(vote("a", 7, 3, 0), vote("b", 3, 1, 1), vote("c", 5, 0, 1)), show)},
 		{"many voters are dead", votersCheck(votes(vote("a", 7, 5, 0), vote("b", 3, 2, 0)), show)},
 		{"a voter cannot write", votersCheck(votes(plan.VoterHealth{
-			Spec: &appspec.Spec{ID: "a", Name: "a", Partition: appspec.PartitionFence, Voters: []stmt.Key{key(1), key(2), key(3)}}, Full: []stmt.Key{key(2)},
+			Spec: &appspec.Spec{
+				ID:       "a",
+				Policy:   appspec.Policy{Name: "a", Voters: []stmt.Key{key(1), key(2), key(3)}},
+				Settings: appspec.Settings{Partition: appspec.PartitionFence},
+			}, Full: []stmt.Key{key(2)},
 		}), show)},
 		{"no voters", votersCheck(votes(vote("a", 0, 0, 0)), show)},
 		{"an owner is over its quota", quotaCheck([]plan.Overrun{{Owner: key(3), Over: 2, All: 5, Why: "over its owner's quota: 3 replicas allowed"}})},
@@ -156,7 +164,7 @@ func TestDoctorChecksOwners(t *testing.T) {
 		}
 	}
 	is(names())
-	w.Instances = []appspec.Spec{{ID: "a", Owner: owner, Replicas: 2, Phase: appspec.PhaseRunning}}
+	w.Instances = []appspec.Spec{{ID: "a", Owner: owner, Policy: appspec.Policy{Replicas: 2}, Orders: appspec.Orders{Phase: appspec.PhaseRunning}}}
 	is(names())
 	w.Instances[0].Partition, w.Instances[0].Voters = appspec.PartitionStopMinority, []stmt.Key{self}
 	is(names(), "voters ok")

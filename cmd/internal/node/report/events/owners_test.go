@@ -33,7 +33,12 @@ func (w fakeSpecView) Devices(stmt.Key) []crdt.Device { return w.devices }
 func TestChangesByOwnersAreRecorded(t *testing.T) {
 	owner, device := stmt.Key{2}, stmt.Key{3}
 	spec := func(generation uint64, change func(*appspec.Spec)) []appspec.Spec {
-		s := appspec.Spec{ID: "a", Name: "web", Owner: owner, Generation: generation, Replicas: 2, Phase: appspec.PhaseRunning, ChangedBy: owner, Pack: "p", MemoryBytes: 1 << 30}
+		s := appspec.Spec{
+			ID: "a", Owner: owner, Generation: generation, ChangedBy: owner,
+			Policy:   appspec.Policy{Name: "web", Replicas: 2},
+			Orders:   appspec.Orders{Phase: appspec.PhaseRunning},
+			Settings: appspec.Settings{Pack: "p", MemoryBytes: 1 << 30},
+		}
 		if change != nil {
 			change(&s)
 		}
@@ -92,7 +97,7 @@ func TestChangesByOwnersAreRecorded(t *testing.T) {
 func TestManyChangesAtOnceAreSummarised(t *testing.T) {
 	now := fakeSpecView{version: 1}
 	for i := range 100 {
-		now.specs = append(now.specs, appspec.Spec{ID: fmt.Sprintf("%03d", i), Name: "web"})
+		now.specs = append(now.specs, appspec.Spec{ID: fmt.Sprintf("%03d", i), Policy: appspec.Policy{Name: "web"}})
 	}
 	c, recorded := newTestRecorder(t, t.TempDir())
 	c.recordChanges(observation{specs: fakeSpecView{}}, observation{specs: now}, time.Hour, true)

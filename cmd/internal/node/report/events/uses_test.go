@@ -15,7 +15,10 @@ func TestUsesCannotFillTheHistory(t *testing.T) {
 	u := NewUseRecorder(events, nil)
 	owner := stmt.Key{7}
 	use := func(by stmt.Key) {
-		u.Record(api.Use{Caller: api.Caller{Owner: by}, Instance: appspec.Spec{ID: "i", Name: "web", Owner: owner}, Kind: api.UseExec, Action: "run sh in", Refused: by != owner})
+		u.Record(api.Use{Caller: api.Caller{Owner: by}, Instance: appspec.Spec{
+			ID: "i", Owner: owner,
+			Policy: appspec.Policy{Name: "web"},
+		}, Kind: api.UseExec, Action: "run sh in", Refused: by != owner})
 	}
 	expect := func(text string, want int) {
 		t.Helper()

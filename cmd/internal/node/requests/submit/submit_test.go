@@ -19,7 +19,11 @@ func TestChangeWithMissingDependenciesIsPending(t *testing.T) {
 	id.Name = "open"
 	r := nodetest.OpenState(t, id)
 	au := nodetest.NewAuthor(t, nodetest.NewKey(t), id.Network())
-	instance, made, err := au.Create(appspec.Spec{Name: "web", Pack: "bafyreigdyrzt5sfp7udm7hu76uh7y26nf3efuylqabf3oclgtqy55fbzdi", Replicas: 1, Phase: appspec.PhaseRunning})
+	instance, made, err := au.Create(appspec.Spec{
+		Policy:   appspec.Policy{Name: "web", Replicas: 1},
+		Settings: appspec.Settings{Pack: "bafyreigdyrzt5sfp7udm7hu76uh7y26nf3efuylqabf3oclgtqy55fbzdi"},
+		Orders:   appspec.Orders{Phase: appspec.PhaseRunning},
+	})
 	if err != nil {
 		t.Fatal(err)
 	}

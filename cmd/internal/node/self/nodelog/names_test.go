@@ -42,7 +42,9 @@ func TestLogNamesNodes(t *testing.T) {
 // A line about an instance or one of its VMs has the instance's name once.
 func TestLogNamesInstances(t *testing.T) {
 	var out bytes.Buffer
-	lookup := func(id string) (appspec.Spec, bool) { return appspec.Spec{Name: "web"}, id == "abc" }
+	lookup := func(id string) (appspec.Spec, bool) {
+		return appspec.Spec{Policy: appspec.Policy{Name: "web"}}, id == "abc"
+	}
 	log := slog.New(namer{Handler: slog.NewTextHandler(&out, nil), lookup: lookup})
 	log.Info("lease", "instance", "abc")
 	log.With("instance", "abc-1").Info("machine")

@@ -82,7 +82,7 @@ func (r ServingRelease) ReplacedBy(latest appspec.Spec, pack string) appspec.Spe
 func (r ServingRelease) findSecrets(current, kept, unnamed []crdt.Secret) []crdt.Secret {
 	all := slices.Clone(current)
 	for _, f := range r.Secrets {
-		if release.PartOfSecret(f.Name) != release.Release { // a delegate can write a fallback
+		if !release.IsAppSecret(f.Name) { // a delegate can write a fallback
 			continue
 		}
 		isNamed := func(s crdt.Secret) bool { return s.Name == f.Name }

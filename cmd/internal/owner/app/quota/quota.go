@@ -38,7 +38,10 @@ func Predict(diskLimit uint64, instances []api.Instance, next appspec.Spec, node
 	for _, i := range instances {
 		s := next
 		if i.ID != next.ID {
-			s = appspec.Spec{Name: i.Name, Replicas: i.Desired.Replicas, VCPU: i.Spec.VCPU, MemoryBytes: i.Spec.MemoryBytes, DiskBytes: i.Spec.DiskBytes}
+			s = appspec.Spec{
+				Policy:   appspec.Policy{Name: i.Name, Replicas: i.Desired.Replicas},
+				Settings: appspec.Settings{VCPU: i.Spec.VCPU, MemoryBytes: i.Spec.MemoryBytes, DiskBytes: i.Spec.DiskBytes},
+			}
 		}
 		list, need := listReplicas(i, s, i.ID == next.ID), place.Need(s)
 		e.Needs.Instances += min(1, len(list))

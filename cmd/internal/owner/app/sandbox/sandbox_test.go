@@ -37,8 +37,10 @@ func must(t *testing.T, err error) {
 func addSandbox(t *testing.T, c *client.Client, name string, r Record, timeout time.Duration, spoil func(*appspec.Spec)) Sandbox {
 	t.Helper()
 	s := Sandbox{Record: r, Spec: appspec.Spec{
-		Name: name, Pack: clienttest.SomePack, Replicas: 1, Phase: appspec.PhaseRunning, VCPU: 1, MemoryBytes: 256 << 20, DiskBytes: 1 << 30,
-		Labels: map[string]string{plan.TasksLabel: plan.TasksRun},
+		Policy:   appspec.Policy{Name: name, Replicas: 1},
+		Settings: appspec.Settings{Pack: clienttest.SomePack, VCPU: 1, MemoryBytes: 256 << 20, DiskBytes: 1 << 30},
+		Orders:   appspec.Orders{Phase: appspec.PhaseRunning},
+		Labels:   map[string]string{plan.TasksLabel: plan.TasksRun},
 	}}
 	s.SetFence(fence.Closed)
 	s.setEgress(fence.None)

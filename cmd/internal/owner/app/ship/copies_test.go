@@ -66,7 +66,7 @@ func TestTheLastChoiceOfCopiesStays(t *testing.T) {
 	}
 	spec = n.Instances()[0]
 	saved := backup.Describe(spec, 0).Settings
-	restored := appspec.Spec{Name: "restored", Replicate: saved.Replicate, Copies: saved.Copies}
+	restored := appspec.Spec{Policy: appspec.Policy{Name: "restored", Replicate: saved.Replicate, Copies: saved.Copies}}
 	expectCopies(t, "a restore", shiptest.Plan(t, c, ship.Request{Pack: other, Spec: &restored}).After, "sync copies=2")
 }
 
@@ -89,8 +89,8 @@ func TestANewInstanceThatMayStoreDataGetsCopies(t *testing.T) {
 		"several replicas":         {ship.Request{Pack: clienttest.PutPack(t, c, "web"), Settings: ship.Settings{Replicas: 2}}, ""},
 		"a volume in each replica": {ship.Request{Pack: db, Settings: ship.Settings{Replicas: 2}}, "sync"},
 		"an existing instance":     {ship.Request{Pack: db, Name: "existing"}, "off"},
-		"an older backup":          {ship.Request{Pack: db, Spec: &appspec.Spec{Name: "restored"}}, "sync"},
-		"a backup with off":        {ship.Request{Pack: db, Spec: &appspec.Spec{Name: "restored", Replicate: "off"}}, "off"},
+		"an older backup":          {ship.Request{Pack: db, Spec: &appspec.Spec{Policy: appspec.Policy{Name: "restored"}}}, "sync"},
+		"a backup with off":        {ship.Request{Pack: db, Spec: &appspec.Spec{Policy: appspec.Policy{Name: "restored", Replicate: "off"}}}, "off"},
 	} {
 		expectCopies(t, name, shiptest.Plan(t, c, one.r).After, one.want)
 	}
@@ -120,7 +120,7 @@ func TestAShipTellsWhatFarStandbysCost(t *testing.T) {
 	} {
 		n.PeerList.Store(one.peers)
 		ctx, heard := clienttest.Listen(t)
-		ship.WarnOfStandbys(ctx, c, id, appspec.Spec{}, appspec.Spec{Name: "web", Replicate: one.mode})
+		ship.WarnOfStandbys(ctx, c, id, appspec.Spec{}, appspec.Spec{Policy: appspec.Policy{Name: "web", Replicate: one.mode}})
 		got := strings.Join(heard.Texts(progress.TypeWarning), "")
 		if one.warns != (got != "") || one.warns && !(strings.Contains(got, "25ms away from a") && strings.Contains(got, "REPLICATE async")) {
 			t.Errorf("%s: got %q", one.name, got)

@@ -29,7 +29,7 @@ const DefaultReadyWithin = plan.DefaultBesideLimit
 func (p *Plan) guardRelease(s *appspec.Spec, serving edit.ServingRelease, within time.Duration) error {
 	var changed []appspec.FormerSecret
 	for _, name := range p.Secrets {
-		if release.PartOfSecret(name) != release.Release {
+		if !release.IsAppSecret(name) {
 			continue
 		}
 		former := appspec.FormerSecret{Name: name}

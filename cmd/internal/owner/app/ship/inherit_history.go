@@ -37,7 +37,10 @@ func (h *Inheritance) findUnrecordedFence(ctx context.Context) error {
 		return fmt.Errorf("look up the fence of the deleted %s: %w", h.name, err)
 	}
 	if !last.Fence.IsZero() && last.Fence.IsValid() && !slices.ContainsFunc(records, func(r crdt.Record) bool { return r.Spec.ID == last.Instance }) {
-		h.sources = append(h.sources, Source{Spec: appspec.Spec{ID: last.Instance, Name: h.name, Fence: last.Fence}, Deletion: &crdt.Record{}})
+		h.sources = append(h.sources, Source{Spec: appspec.Spec{
+			ID:     last.Instance,
+			Policy: appspec.Policy{Name: h.name, Fence: last.Fence},
+		}, Deletion: &crdt.Record{}})
 	}
 	return nil
 }
@@ -89,7 +92,7 @@ func askMissed(ctx context.Context, c *client.Client, host stmt.Key, s Source) (
 		return nil, err
 	}
 	err = node.History(ctx, api.HistoryOptions{Instance: s.Spec.ID}, func(e history.PastEvent) error {
-		known, spec := s.Spec.Turns, appspec.Spec{ID: s.Spec.ID, Name: s.Spec.Name}
+		known, spec := s.Spec.Turns, appspec.Spec{ID: s.Spec.ID, Policy: appspec.Policy{Name: s.Spec.Name}}
 		if e.Turns.Fence > known.Fence && e.Fence.IsValid() {
 			spec.Fence = e.Fence
 		}

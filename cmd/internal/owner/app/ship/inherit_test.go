@@ -40,7 +40,11 @@ func TestAShipInheritsFromTheDeletedInstanceOfItsNameOrDomain(t *testing.T) {
 	shiptest.Apply(t, c, ship.Request{Pack: pack, Name: "open", Domains: file("open.test")})
 	au, err := c.LoadAuthor(t.Context())
 	must(t, err)
-	vault, raws, err := au.Create(appspec.Spec{Name: "vault", Pack: clienttest.SomePack, Domains: []string{"vault.test"}, Grant: custody.NewGrant(1, true)})
+	vault, raws, err := au.Create(appspec.Spec{
+		Policy:   appspec.Policy{Name: "vault", Grant: custody.NewGrant(1, true)},
+		Settings: appspec.Settings{Pack: clienttest.SomePack},
+		Domains:  []string{"vault.test"},
+	})
 	must(t, err)
 	_, err = c.API().Submit(t.Context(), raws)
 	must(t, err)

@@ -86,7 +86,11 @@ func TestARollbackDoesNotBringBackAJobThatAShipHasRemoved(t *testing.T) {
 	first, second := clienttest.PutPack(t, c, "a"), clienttest.PutPack(t, c, "b")
 	var built store.Root
 	built.Run.Jobs = []storerun.Job{{Name: "purge", Cron: "@daily"}, {Name: "report", Cron: "@daily"}}
-	before := appspec.Spec{Pack: first.String(), Generation: 2, Jobs: map[string]appspec.Job{"report": {Cron: "@weekly", Command: []string{"true"}, FromPack: true}}}
+	before := appspec.Spec{
+		Settings:   appspec.Settings{Pack: first.String()},
+		Generation: 2,
+		Jobs:       map[string]appspec.Job{"report": {Cron: "@weekly", Command: []string{"true"}, FromPack: true}},
+	}
 	s := before
 	edit.SetSpecPack(&s, second, &store.Root{})
 	must(t, s.SetFallback(&before, nil, time.Minute))
@@ -100,7 +104,7 @@ func TestAConfidentialInstanceHasNoJobs(t *testing.T) {
 	t.Parallel()
 	n := clienttest.NewNode(t)
 	c := n.Dial()
-	confidential := appspec.Spec{Grant: &appspec.Grant{}, Jobs: map[string]appspec.Job{"a": {Cron: "@daily"}}}
+	confidential := appspec.Spec{Policy: appspec.Policy{Grant: &appspec.Grant{}}, Jobs: map[string]appspec.Job{"a": {Cron: "@daily"}}}
 	if err := ship.CheckJobs(t.Context(), c, appspec.Spec{}, confidential, n.AddInstance("db")); !errors.Is(err, storerun.ErrConfidentialJobs) {
 		t.Errorf("for a confidential instance: %v", err)
 	}

@@ -38,7 +38,7 @@ func TestOnlyAnEphemeralAppDefaultsToTwoReplicas(t *testing.T) {
 		var root store.Root
 		root.Run.Replicas, root.Run.Volumes = c.formfile, make([]storerun.Volume, c.volumes)
 		root.Run.Ephemeral = c.ephemeral
-		spec := appspec.Spec{Replicas: c.running}
+		spec := appspec.Spec{Policy: appspec.Policy{Replicas: c.running}}
 		Request{Settings: Settings{Replicas: c.flag}}.release(&spec, cid.MustParse(clienttest.SomePack), &root, c.running > 0)
 		if spec.Replicas != c.want {
 			t.Errorf("%+v: %d replicas", c, spec.Replicas)
@@ -91,7 +91,12 @@ func TestAShipReplacesOnlyAnEqualAddedJobAndARollbackReturnsIt(t *testing.T) {
 	var built store.Root
 	built.Run.Jobs = []storerun.Job{{Name: "dump", Cron: "@hourly", Command: []string{"true"}}}
 	own := appspec.Job{Cron: "@daily", Command: []string{"pg_dumpall"}}
-	before := appspec.Spec{Name: "db", Pack: first.String(), Generation: 2, Jobs: map[string]appspec.Job{"dump": own, "removed": own}}
+	before := appspec.Spec{
+		Policy:     appspec.Policy{Name: "db"},
+		Settings:   appspec.Settings{Pack: first.String()},
+		Generation: 2,
+		Jobs:       map[string]appspec.Job{"dump": own, "removed": own},
+	}
 	shipped := before
 	Request{Pack: second}.release(&shipped, second, &built, true)
 	must(t, shipped.SetFallback(&before, nil, time.Minute))

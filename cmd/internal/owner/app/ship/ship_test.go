@@ -144,7 +144,12 @@ func TestShipCreatesAnInstanceFromItsSpec(t *testing.T) {
 	t.Parallel()
 	n := clienttest.NewNode(t)
 	c := n.Dial()
-	spec := appspec.Spec{Name: "db", Replicas: 1, Phase: appspec.PhaseRunning, VCPU: 3, Region: "eu", Env: map[string]string{"A": "1", "B": "2"}}
+	spec := appspec.Spec{
+		Policy:   appspec.Policy{Name: "db", Replicas: 1, Region: "eu"},
+		Orders:   appspec.Orders{Phase: appspec.PhaseRunning},
+		Settings: appspec.Settings{VCPU: 3},
+		Env:      map[string]string{"A": "1", "B": "2"},
+	}
 	r := ship.Request{Pack: clienttest.PutPack(t, c, "one"), Spec: &spec, Secrets: []edit.Secret{{Name: "KEY", Value: []byte("x")}}, Settings: ship.Settings{Env: client.Edits{Drop: []string{"B"}}}}
 	id := shiptest.Apply(t, c, r)
 	got := variables.Reveal(c, n.Instances()[0])

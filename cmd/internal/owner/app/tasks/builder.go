@@ -173,8 +173,10 @@ func signBuilder(ctx context.Context, c *client.Client, s *store.Store, au *crdt
 	}
 	t.Task = guestwire.Task{ID: strings.ToLower(rand.Text()), Source: builderSource, Created: time.Now().Unix()}
 	spec := appspec.Spec{
-		Name: "builder-" + t.ID[:6], Replicas: 1, Phase: appspec.PhaseRunning,
-		Env: map[string]string{guestwire.TaskVariable: t.String()}, Labels: map[string]string{plan.TasksLabel: plan.TasksRun},
+		Policy: appspec.Policy{Name: "builder-" + t.ID[:6], Replicas: 1},
+		Orders: appspec.Orders{Phase: appspec.PhaseRunning},
+		Env:    map[string]string{guestwire.TaskVariable: t.String()},
+		Labels: map[string]string{plan.TasksLabel: plan.TasksRun},
 	}
 	edit.SetSpecPack(&spec, pack, root)
 	spec.VCPU, spec.MemoryBytes = where.size.CPUs, where.size.Memory

@@ -22,8 +22,11 @@ func TestARetryGetsTheCacheOfAKilledBuild(t *testing.T) {
 		must(t, err)
 		task := guestwire.Task{ID: name, Source: builderSource, Created: time.Now().Unix()}
 		_, raws, err := au.Create(appspec.Spec{
-			Name: name, Pack: clienttest.SomePack, Replicas: 1, Phase: appspec.PhaseRunning, DiskBytes: builderDisk + minBuilderCache, Operators: []stmt.Key{node.Key},
-			Env: map[string]string{guestwire.TaskVariable: task.String()}, Labels: map[string]string{plan.TasksLabel: plan.TasksRun},
+			Policy:   appspec.Policy{Name: name, Replicas: 1, Operators: []stmt.Key{node.Key}},
+			Settings: appspec.Settings{Pack: clienttest.SomePack, DiskBytes: builderDisk + minBuilderCache},
+			Orders:   appspec.Orders{Phase: appspec.PhaseRunning},
+			Env:      map[string]string{guestwire.TaskVariable: task.String()},
+			Labels:   map[string]string{plan.TasksLabel: plan.TasksRun},
 		})
 		must(t, err)
 		_, err = c.API().Submit(ctx, raws)

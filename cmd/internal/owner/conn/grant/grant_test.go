@@ -55,7 +55,7 @@ func TestFlagsEditACopy(t *testing.T) {
 }
 
 func TestSlotsThatAreScaledAwayMayStartAnew(t *testing.T) {
-	before := appspec.Spec{Replicas: 3, Grant: &appspec.Grant{}, Labels: map[string]string{plan.VolumesLabel: plan.VolumesKept}}
+	before := appspec.Spec{Policy: appspec.Policy{Replicas: 3, Grant: &appspec.Grant{}}, Labels: map[string]string{plan.VolumesLabel: plan.VolumesKept}}
 	AllowOlder(&before, 0, 1)
 	after := before
 	after.Replicas = 1
@@ -66,7 +66,10 @@ func TestSlotsThatAreScaledAwayMayStartAnew(t *testing.T) {
 }
 
 func TestMarksEndWithTheCopiesButVolumesStayFilled(t *testing.T) {
-	before := appspec.Spec{Replicas: 2, Replicate: appspec.ReplicateSync, Grant: &appspec.Grant{}, Labels: map[string]string{plan.VolumesLabel: plan.VolumesKept}}
+	before := appspec.Spec{
+		Policy: appspec.Policy{Replicas: 2, Replicate: appspec.ReplicateSync, Grant: &appspec.Grant{}},
+		Labels: map[string]string{plan.VolumesLabel: plan.VolumesKept},
+	}
 	RequireData(&before, 0)
 	off := before
 	off.Replicate = appspec.ReplicateOff

@@ -19,7 +19,7 @@ var (
 
 // disk returns a transfer of three blocks, with a header at an offset.
 func disk(key instancekey.Key, role custody.DiskRole, at int) []byte {
-	guest := custody.Unlocked{Key: key, Spec: appspec.Spec{Grant: &appspec.Grant{}}}
+	guest := custody.Unlocked{Key: key, Spec: appspec.Spec{Policy: appspec.Policy{Grant: &appspec.Grant{}}}}
 	out := binary.BigEndian.AppendUint64(binary.BigEndian.AppendUint64([]byte(magic), 1<<30), 3)
 	for n := range uint64(3) {
 		out = append(binary.BigEndian.AppendUint64(out, n), make([]byte, custody.HeaderArea)...)

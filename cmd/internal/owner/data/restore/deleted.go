@@ -315,7 +315,7 @@ func nameOfDeleted(ctx context.Context, c *client.Client, h client.Ref, records 
 // They must include the node that has kept its volumes. A resumed restore without a choice keeps the
 // instance on that node.
 func chooseHostsOfDeleted(ctx context.Context, c *client.Client, p *Plan) (hosts hosting.Choice, err error) {
-	s := appspec.Spec{Name: p.Name}
+	s := appspec.Spec{Policy: appspec.Policy{Name: p.Name}}
 	if s.Owner, err = c.Owner(); err != nil {
 		return hosts, err
 	}

@@ -39,10 +39,10 @@ func TestARestoreGetsTheLaterProtection(t *testing.T) {
 		return id
 	}
 	type keys = []stmt.Key
-	web := create(appspec.Spec{Name: "web", Operators: keys{b}, Domains: []string{"web.test"}}, "later", true)
-	live := create(appspec.Spec{Name: "live", Operators: keys{a}}, "present", false)
-	open := create(appspec.Spec{Name: "open"}, "", false)
-	vault := create(appspec.Spec{Name: "vault", Operators: keys{b}, Grant: custody.NewGrant(1, false)}, "", true)
+	web := create(appspec.Spec{Policy: appspec.Policy{Name: "web", Operators: keys{b}}, Domains: []string{"web.test"}}, "later", true)
+	live := create(appspec.Spec{Policy: appspec.Policy{Name: "live", Operators: keys{a}}}, "present", false)
+	open := create(appspec.Spec{Policy: appspec.Policy{Name: "open"}}, "", false)
+	vault := create(appspec.Spec{Policy: appspec.Policy{Name: "vault", Operators: keys{b}, Grant: custody.NewGrant(1, false)}}, "", true)
 
 	for name, want := range map[string]struct {
 		saved             appspec.Spec
@@ -51,17 +51,33 @@ func TestARestoreGetsTheLaterProtection(t *testing.T) {
 		hosts             keys
 		password, refusal string
 	}{
-		"added later":         {saved: appspec.Spec{ID: web, Name: "web"}, as: "web", hosts: keys{b}, password: "later"},
-		"changed later":       {saved: appspec.Spec{ID: web, Name: "web", Operators: keys{a}}, had: "leaked", as: "copy", hosts: keys{b}, password: "later"},
-		"of a present app":    {saved: appspec.Spec{ID: live, Name: "live"}, had: "leaked", as: "copy", hosts: keys{a}, password: "present"},
-		"narrowed by an heir": {saved: appspec.Spec{Name: "web", Operators: keys{a, b}}, had: "leaked", as: "web", hosts: keys{b}, password: "later"},
-		"an heir elsewhere":   {saved: appspec.Spec{Name: "web", Operators: keys{a}}, as: "web", refusal: "later hosts"},
-		"with --on":           {saved: appspec.Spec{Name: "web", Operators: keys{a}}, as: "web", on: ship.HostsOf(keys{a}), hosts: keys{a}, password: "later"},
-		"by a domain":         {saved: appspec.Spec{Name: "old", Domains: []string{"web.test"}}, as: "old", hosts: keys{b}, password: "later"},
-		"a protected clone":   {saved: appspec.Spec{ID: live, Name: "live", Operators: keys{a}}, had: "present", as: "web", hosts: keys{a}, password: "present"},
-		"an open clone":       {saved: appspec.Spec{ID: open, Name: "open"}, as: "web", hosts: keys{b}, password: "later"},
-		"confidential since":  {saved: appspec.Spec{Name: "vault"}, as: "vault", refusal: "vault was confidential"},
-		"under another name":  {saved: appspec.Spec{Name: "vault"}, had: "own", as: "plain", password: "own"},
+		"added later": {saved: appspec.Spec{ID: web, Policy: appspec.Policy{Name: "web"}}, as: "web", hosts: keys{b}, password: "later"},
+		"changed later": {saved: appspec.Spec{
+			ID:     web,
+			Policy: appspec.Policy{Name: "web", Operators: keys{a}},
+		}, had: "leaked", as: "copy", hosts: keys{b}, password: "later"},
+		"of a present app": {saved: appspec.Spec{
+			ID:     live,
+			Policy: appspec.Policy{Name: "live"},
+		}, had: "leaked", as: "copy", hosts: keys{a}, password: "present"},
+		"narrowed by an heir": {saved: appspec.Spec{
+			Policy: appspec.Policy{Name: "web", Operators: keys{a, b}},
+		}, had: "leaked", as: "web", hosts: keys{b}, password: "later"},
+		"an heir elsewhere": {saved: appspec.Spec{Policy: appspec.Policy{Name: "web", Operators: keys{a}}}, as: "web", refusal: "later hosts"},
+		"with --on": {saved: appspec.Spec{
+			Policy: appspec.Policy{Name: "web", Operators: keys{a}},
+		}, as: "web", on: ship.HostsOf(keys{a}), hosts: keys{a}, password: "later"},
+		"by a domain": {saved: appspec.Spec{
+			Policy:  appspec.Policy{Name: "old"},
+			Domains: []string{"web.test"},
+		}, as: "old", hosts: keys{b}, password: "later"},
+		"a protected clone": {saved: appspec.Spec{
+			ID:     live,
+			Policy: appspec.Policy{Name: "live", Operators: keys{a}},
+		}, had: "present", as: "web", hosts: keys{a}, password: "present"},
+		"an open clone":      {saved: appspec.Spec{ID: open, Policy: appspec.Policy{Name: "open"}}, as: "web", hosts: keys{b}, password: "later"},
+		"confidential since": {saved: appspec.Spec{Policy: appspec.Policy{Name: "vault"}}, as: "vault", refusal: "vault was confidential"},
+		"under another name": {saved: appspec.Spec{Policy: appspec.Policy{Name: "vault"}}, had: "own", as: "plain", password: "own"},
 	} {
 		p := &Plan{Source: backup.Describe(want.saved, 0), Name: want.as, target: Target{On: want.on}}
 		p.Source.Made = p.Source.Made.AddDate(0, 0, -1)
@@ -76,7 +92,10 @@ func TestARestoreGetsTheLaterProtection(t *testing.T) {
 		}
 	}
 
-	saved := appspec.Spec{ID: vault, Name: "vault", Operators: keys{a, b}, SSHKeys: []string{"removed"}, Grant: custody.NewGrant(1, true)}
+	saved := appspec.Spec{
+		ID:     vault,
+		Policy: appspec.Policy{Name: "vault", Operators: keys{a, b}, SSHKeys: []string{"removed"}, Grant: custody.NewGrant(1, true)},
+	}
 	p := &Plan{Source: backup.Describe(saved, 0), Name: "vault", from: &diskSource{id: vault, epoch: 1, grant: saved.Grant}}
 	must(t, planConfidentialRestore(t.Context(), n.Dial(), p))
 	if got := p.savedSpec(); p.grant.Simulated || len(got.SSHKeys) > 0 || !slices.Equal(got.Operators, keys{b}) {

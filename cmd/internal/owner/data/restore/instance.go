@@ -59,9 +59,7 @@ func (j *restoreJob) prepareInstance(ctx context.Context) error {
 // makeShipRequest returns the ship that creates a plan's instance.
 func (p *Plan) makeShipRequest(ctx context.Context, c *client.Client, s *store.Store) (r ship.Request, err error) {
 	saved, to := p.savedSpec(), p.target
-	var spec appspec.Spec
-	release.Copy(&spec, saved, release.Release)
-	release.Copy(&spec, saved, release.Policy)
+	spec := release.WithoutOrders(saved)
 	spec.Name, spec.Phase, spec.Replicas, spec.HeldFor, spec.Grant = p.Name, appspec.PhaseRunning, saved.Replicas, p.HeldFor, p.grant
 	// Nobody has signed the source, and it must not give back a right that the owner has revoked since.
 	spec.Delegates, spec.Unknown, spec.PublicChain = nil, nil, false

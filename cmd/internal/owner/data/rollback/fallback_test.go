@@ -246,8 +246,8 @@ func TestAPlanAfterAnUndoneReleaseNamesWhatItKeepsOfThatRelease(t *testing.T) {
 }
 
 func TestARollbackReplacesADiskOnlyWhereTheReleaseStillRuns(t *testing.T) {
-	previous := appspec.Spec{Pack: "bafyreiga2o5b2veasi7upx4pb7ilozfu3vchetin6gqavqbi3ea64jpaum"}
-	latest := appspec.Spec{Pack: "new", Disk: "new"}
+	previous := appspec.Spec{Settings: appspec.Settings{Pack: "bafyreiga2o5b2veasi7upx4pb7ilozfu3vchetin6gqavqbi3ea64jpaum"}}
+	latest := appspec.Spec{Settings: appspec.Settings{Pack: "new", Disk: "new"}}
 	if err := latest.SetFallback(&previous, nil, time.Minute); err != nil {
 		t.Fatal(err)
 	}

@@ -241,7 +241,7 @@ func planReturnToRecord(ctx context.Context, c *client.Client, s *store.Store, p
 	// A delegate can record anything, so the values that only the owner may change come from the owner's records.
 	trusted := st.History.OwnersSpecAt(at, st.Spec)
 	next := st.Spec
-	release.Copy(&next, record.Spec, release.Release)
+	release.Of(record.Spec).ApplyTo(&next)
 	edit.SetSpecPack(&next, cid.MustParse(p.Pack), root)
 	next.Domains = st.Spec.Domains
 	edit.KeepServiceName(&next, st.Spec)
@@ -251,8 +251,8 @@ func planReturnToRecord(ctx context.Context, c *client.Client, s *store.Store, p
 	if err := chooseReturnDisk(ctx, c, s, p, st, &next, root, disks); err != nil {
 		return err
 	}
-	added := release.Domains(st.Spec, release.Policy)
-	file := slices.DeleteFunc(release.Domains(trusted, release.Release), func(r domain.Rule) bool { return domain.Index(added, r.Address()) >= 0 })
+	added := release.AddedDomains(st.Spec)
+	file := slices.DeleteFunc(release.Of(trusted).Domains, func(r domain.Rule) bool { return domain.Index(added, r.Address()) >= 0 })
 	if next.Domains, err = edit.PlanDomains(ctx, c, owndomain.Edit{File: file, HasFile: true}, next, st.Author.Instances()); err != nil {
 		return err
 	}

@@ -18,7 +18,7 @@ func (d *Plan) listFileDomains(deleted map[string]*store.Root) (addresses []stri
 		}
 	}
 	for _, s := range specs {
-		for _, r := range release.Domains(s, release.Release) {
+		for _, r := range release.Of(s).Domains {
 			addresses = append(addresses, r.Address())
 		}
 	}

@@ -31,9 +31,13 @@ func listSaved(t *testing.T, all []saved) *backups.List {
 	madeAt := func(n int) time.Time { return time.Unix(int64(n+1)*3600, 0) }
 	for n, s := range all {
 		id := strings.Repeat(string(rune('a'+n)), 32)
-		m := backup.Describe(appspec.Spec{ID: id, Name: "blog-" + s.service, Replicas: 1, Env: map[string]string{
-			appinfo.ProjectVariable: "blog", appinfo.ServiceVariable: s.service, names.ServicesVariable: s.shares,
-		}}, 0)
+		m := backup.Describe(appspec.Spec{
+			ID:     id,
+			Policy: appspec.Policy{Name: "blog-" + s.service, Replicas: 1},
+			Env: map[string]string{
+				appinfo.ProjectVariable: "blog", appinfo.ServiceVariable: s.service, names.ServicesVariable: s.shares,
+			},
+		}, 0)
 		m.NoVolumes, m.Schedule = s.noVolumes, &backup.Schedule{Keep: series.Keep{Last: 1}, Project: map[string]string{}}
 		for name := range strings.FieldsSeq(s.members) {
 			m.Schedule.Project["blog-"+name] = id

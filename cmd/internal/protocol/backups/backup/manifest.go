@@ -72,8 +72,14 @@ func (m Manifest) Spec() (s appspec.Spec) {
 		s = *saved.Whole
 	} else {
 		s = appspec.Spec{
-			Env: m.Env, Labels: saved.Labels, Region: saved.Region, SSHKeys: saved.SSHKeys, Operators: saved.Operators, AnyHost: saved.Hosts == HostsAny,
-			Replicate: saved.Replicate, Copies: saved.Copies, Jobs: saved.Jobs, JobsPaused: saved.JobsPaused, Domains: saved.Domains,
+			Env:    m.Env,
+			Labels: saved.Labels,
+			Policy: appspec.Policy{
+				Region: saved.Region, SSHKeys: saved.SSHKeys, Operators: saved.Operators, AnyHost: saved.Hosts == HostsAny,
+				Replicate: saved.Replicate, Copies: saved.Copies, JobsPaused: saved.JobsPaused,
+			},
+			Jobs:    saved.Jobs,
+			Domains: saved.Domains,
 		}
 	}
 	s.ID, s.Name, s.Pack, s.Replicas = m.Instance, m.Name, m.Pack, max(m.Replicas, 1)

@@ -70,7 +70,10 @@ func inSwarm(t *testing.T, start string, job appspec.Job, do func(*swarm)) {
 			job.Command = []string{"3s", "0"}
 		}
 		s := &swarm{t: t, dir: dir, epoch: time.Until(at), spec: appspec.Spec{
-			ID: strings.Repeat("a", 32), Name: "web", Replicas: 2, Phase: appspec.PhaseRunning, Jobs: map[string]appspec.Job{"j": job},
+			ID:     strings.Repeat("a", 32),
+			Policy: appspec.Policy{Name: "web", Replicas: 2},
+			Orders: appspec.Orders{Phase: appspec.PhaseRunning},
+			Jobs:   map[string]appspec.Job{"j": job},
 		}}
 		for n := range s.nodes {
 			s.nodes[n] = &node{key: stmt.Key{byte(n + 1)}, vms: map[int]*vm{}}

@@ -141,8 +141,12 @@ func TestMistakesInOptionsNameTheirFlagAndNoSecret(t *testing.T) {
 
 func TestFewerReplicasAndChangedVolumesAreLosses(t *testing.T) {
 	for want, p := range map[string]*ship.Plan{
-		"": {Before: appspec.Spec{Replicas: 1}, After: appspec.Spec{Replicas: 2}},
-		"db loses 2 replicas, and the data that only they have.":                                     {Before: appspec.Spec{Replicas: 3}, After: appspec.Spec{Replicas: 1}},
+		"": {Before: appspec.Spec{Policy: appspec.Policy{Replicas: 1}}, After: appspec.Spec{Policy: appspec.Policy{Replicas: 2}}},
+		"db loses 2 replicas, and the data that only they have.": {Before: appspec.Spec{
+			Policy: appspec.Policy{Replicas: 3},
+		}, After: appspec.Spec{
+			Policy: appspec.Policy{Replicas: 1},
+		}},
 		"db can no longer see the data in its volume /data.":                                         {LeftVolumes: []string{"/data"}},
 		"If /data was a volume before, its data of that time hides what db has written there since.": {CoveredFolders: []string{"/data"}},
 	} {
