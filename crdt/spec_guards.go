@@ -21,7 +21,7 @@ const outbidEpochs = 1 << 32
 // passwordLabel is sitepass.Label. The password itself is a secret, which no root can undo.
 const passwordLabel = "formd.passwords"
 
-// copiesLabel is plan.CopiesLabel.
+// copiesLabel is nodelabel.Copies.
 const copiesLabel = "formd.copies"
 
 // guard is a setting that protects an instance. It has either compare or text.

@@ -16,7 +16,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/protocol/backups/series"
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/appspec"
-	"github.com/formthefog/formation/crdt/place/plan"
+	"github.com/formthefog/formation/crdt/nodelabel"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/p2p"
 	"github.com/formthefog/formation/store"
@@ -31,7 +31,7 @@ func (h *home) answers(args string, code int, says string) {
 
 func TestImpossibleSchedulesAreRefused(t *testing.T) {
 	h := newHome(t)
-	id := h.addInstance(appspec.Spec{Policy: appspec.Policy{Name: "db", Replicas: 1}, Labels: map[string]string{plan.VolumesLabel: plan.VolumesKept}})
+	id := h.addInstance(appspec.Spec{Policy: appspec.Policy{Name: "db", Replicas: 1}, Labels: map[string]string{nodelabel.Volumes: nodelabel.VolumesKept}})
 	const set = "manage backups set db "
 	h.answers(set, api.ExitUsage, "needs a place")
 	h.answers(set+"--to ./here", api.ExitUsage, "a folder of the node")

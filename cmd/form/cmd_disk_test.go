@@ -19,7 +19,6 @@ import (
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/authors"
-	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/store"
 	storerun "github.com/formthefog/formation/store/run"
@@ -154,7 +153,7 @@ func TestShipKeepsTheDiskUnlessItsOwnerGivesItUp(t *testing.T) {
 				if code != tc.code || !strings.Contains(talk, tc.says) || tc.says == "" && strings.Contains(talk, "disk") {
 					t.Errorf("exit %d, says\n%s", code, talk)
 				}
-				if kept := plan.Incarnation(&before, before.Pack) == plan.Incarnation(&after, after.Pack); kept != tc.keeps {
+				if kept := appspec.Incarnation(&before, before.Pack) == appspec.Incarnation(&after, after.Pack); kept != tc.keeps {
 					t.Errorf("disk kept = %v, want the opposite; spec %+v", kept, after)
 				}
 				if same := after.Generation == before.Generation; same != tc.same {
@@ -249,7 +248,7 @@ func TestDiskRestore(t *testing.T) {
 				}
 				return
 			}
-			if plan.Incarnation(&s, s.Pack) != tc.disk || s.Pack != tc.pack || s.Env["MODE"] != "canary" {
+			if appspec.Incarnation(&s, s.Pack) != tc.disk || s.Pack != tc.pack || s.Env["MODE"] != "canary" {
 				t.Errorf("the spec has the wrong disk, pack or env: %+v", s)
 			}
 			if s.DiskBytes != 5<<30 {
@@ -317,7 +316,7 @@ func TestRollbackAfterAChangeOfSettings(t *testing.T) {
 	h.wantMessage("ship "+second, api.ExitOK, "")
 	h.wantMessage("manage rollback web", api.ExitNotFound, "counts only releases with other files", "form rollback web", "form releases web")
 	h.wantMessage("manage update web "+first, api.ExitOK, "")
-	if now := h.spec(spec.ID); now.Pack != first || now.MemoryBytes != spec.MemoryBytes || plan.Incarnation(&now, first) != plan.Incarnation(&spec, first) {
+	if now := h.spec(spec.ID); now.Pack != first || now.MemoryBytes != spec.MemoryBytes || appspec.Incarnation(&now, first) != appspec.Incarnation(&spec, first) {
 		t.Errorf("after the update: %+v; at first: %+v", now, spec)
 	}
 	h.daemon.disks = append(h.daemon.disks, api.Disk{Name: "old", State: api.DiskAside, Pack: zeroth, Bytes: 5 << 30, HasData: true})

@@ -19,7 +19,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/protocol/history"
 	"github.com/formthefog/formation/cmd/internal/protocol/text/phrase"
 	"github.com/formthefog/formation/cmd/internal/protocol/text/usererr"
-	"github.com/formthefog/formation/crdt/place/plan"
+	"github.com/formthefog/formation/crdt/nodelabel"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/internal/lists"
 )
@@ -85,7 +85,7 @@ func (a *app) writeNodes(w io.Writer, nodes []api.Node, wide bool) {
 // nodeLimitsText describes how much of a node's offer other owners than its operators cannot use.
 func nodeLimitsText(n api.Node) string {
 	var out []string
-	reserve, perOwner := plan.LimitsIn(n.Labels)
+	reserve, perOwner := nodelabel.LimitsIn(n.Labels)
 	if text := admin.LimitsText(stmt.Quota{CPUs: reserve.CPUs, Memory: reserve.Memory, Disk: reserve.Disk}); text != "" {
 		out = append(out, "reserved: "+text)
 	}
@@ -181,7 +181,7 @@ func networkText(n api.Network) string { return networkName(n) + " (" + n.Short 
 
 func writeNode(w io.Writer, n api.Node, more ...[2]string) {
 	copies := textIf(n.Copies > 0, fmt.Sprintf("%d, as a standby", n.Copies))
-	reserve, perOwner := plan.LimitsIn(n.Labels)
+	reserve, perOwner := nodelabel.LimitsIn(n.Labels)
 	vouchers := lists.Map(n.Vouches, func(v api.Vouch) stmt.Key { return v.By })
 	cli.Pairs(w, append([][2]string{
 		{"name", n.Name}, {"node", n.Key.String()}, {"state", client.NodeStateText(n)}, {"cpus", fmt.Sprint(n.CPUs)}, {"memory", freeOf(n.FreeMemory, n.Memory)},

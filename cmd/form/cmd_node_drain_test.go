@@ -8,7 +8,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/protocol/api"
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/appspec"
-	"github.com/formthefog/formation/crdt/place/plan"
+	"github.com/formthefog/formation/crdt/nodelabel"
 	"github.com/formthefog/formation/crdt/stmt"
 )
 
@@ -56,7 +56,7 @@ func TestDrain(t *testing.T) {
 // Replicas with volumes never move, so waiting for them would never end.
 func TestDrainLeavesVolumes(t *testing.T) {
 	h := newHome(t)
-	id := h.addInstance(appspec.Spec{Policy: appspec.Policy{Name: "db", Replicas: 1}, Labels: map[string]string{plan.VolumesLabel: plan.VolumesKept}})
+	id := h.addInstance(appspec.Spec{Policy: appspec.Policy{Name: "db", Replicas: 1}, Labels: map[string]string{nodelabel.Volumes: nodelabel.VolumesKept}})
 	must(t, h.daemon.SetClaims(context.Background(), []crdt.Claim{{Instance: id, Owner: stmt.KeyOf(h.owner), Phase: crdt.ClaimRunning, Generation: 1}}))
 	if code, _, talk := h.form("node", "drain", "--wait"); code != api.ExitFailed || !strings.Contains(talk, "with data cannot move: db/0") {
 		t.Errorf("%d %s", code, talk)

@@ -10,7 +10,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/owner/fleet/admin"
 	"github.com/formthefog/formation/cmd/internal/protocol/api"
 	"github.com/formthefog/formation/crdt"
-	"github.com/formthefog/formation/crdt/place/plan"
+	"github.com/formthefog/formation/crdt/nodelabel"
 	"github.com/formthefog/formation/crdt/stmt"
 )
 
@@ -184,7 +184,7 @@ func TestNodeLsShowsAnOperatorsLimits(t *testing.T) {
 	if all := h.wantOutput("node ls", "free"); strings.Contains(all, "LIMITS") {
 		t.Errorf("no node has limits: %s", all)
 	}
-	terms := plan.Terms{Reserve: crdt.Resources{Memory: 1 << 30}, PerOwner: stmt.Quota{Replicas: 2}}
+	terms := nodelabel.Terms{Reserve: crdt.Resources{Memory: 1 << 30}, PerOwner: stmt.Quota{Replicas: 2}}
 	h.addNodeRecord(testKey(3), crdt.Node{Name: "rome", Labels: terms.Labels()})
 	h.wantOutput("node ls", "LIMITS", "reserved: 1 GiB of memory; per owner: 2 replicas")
 }

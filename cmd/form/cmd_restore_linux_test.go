@@ -11,7 +11,6 @@ import (
 	"github.com/formthefog/formation/cmd/internal/protocol/api"
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/appspec"
-	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/fogvm/vmhost"
 	"github.com/formthefog/formation/internal/testing/testtier"
@@ -82,7 +81,7 @@ func TestCommandsSurviveACutAtEachStep(t *testing.T) {
 			h.hasRows("web", 5, 7)
 			h.succeeds(strings.Fields(command)...)
 			h.hasRows("web", 5)
-			list, err := h.vms.Checkpoints(plan.VMID(h.named("web").ID, 0))
+			list, err := h.vms.Checkpoints(appspec.VMID(h.named("web").ID, 0))
 			must(h.t, err)
 			for _, c := range list {
 				if strings.HasPrefix(c.Name, "before-") {
@@ -95,7 +94,7 @@ func TestCommandsSurviveACutAtEachStep(t *testing.T) {
 	}
 	atEachCut(t, "clone web copy", func(*dataHome) {}, checkCreates("clone web copy", "copy"))
 	atEachCut(t, "restore --deleted web", func(h *dataHome) {
-		h.daemon.left = []api.LeftVolumes{{ID: plan.VMID(h.named("web").ID, 0), Name: "web", Pack: h.pack}}
+		h.daemon.left = []api.LeftVolumes{{ID: appspec.VMID(h.named("web").ID, 0), Name: "web", Pack: h.pack}}
 		h.succeeds("rm", "web", "-y")
 	}, checkCreates("restore --deleted web", "web"))
 }

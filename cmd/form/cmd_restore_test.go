@@ -17,7 +17,7 @@ import (
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/authors"
-	"github.com/formthefog/formation/crdt/place/plan"
+	"github.com/formthefog/formation/crdt/nodelabel"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/internal/codes"
 	"github.com/formthefog/formation/store"
@@ -158,7 +158,7 @@ func TestARestoreReadsTheHostsThatAnOlderFormRemembered(t *testing.T) {
 	h.isPackLost.Store(true)
 	h.daemon.listen(t)
 	must(t, h.daemon.SetNode(t.Context(), crdt.Node{Addrs: h.daemon.addrs}))
-	labels := map[string]string{plan.HostsLabel: plan.HostsNamed, plan.VolumesLabel: plan.VolumesKept}
+	labels := map[string]string{nodelabel.Hosts: nodelabel.HostsNamed, nodelabel.Volumes: nodelabel.VolumesKept}
 	id := h.addInstance(appspec.Spec{Policy: appspec.Policy{Name: "db", Replicas: 1, Operators: []stmt.Key{stmt.KeyOf(testKey(2))}}, Labels: labels})
 	h.deleteAsOlderForm(id)
 	a, _, _ := h.app()

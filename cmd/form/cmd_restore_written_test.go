@@ -7,7 +7,6 @@ import (
 	"github.com/formthefog/formation/cmd/internal/protocol/api"
 	"github.com/formthefog/formation/cmd/internal/protocol/history"
 	"github.com/formthefog/formation/crdt/appspec"
-	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/internal/testing/testtier"
 )
@@ -22,7 +21,7 @@ func (h *writingHome) deleteWeb(flags string) appspec.Spec {
 }
 
 func keptDisk(s appspec.Spec, slot int) api.LeftVolumes {
-	return api.LeftVolumes{ID: plan.VMID(s.ID, slot), Name: s.Name, Slot: slot, Pack: s.Pack, DiskBytes: 6 << 30, Since: new(time.Now())}
+	return api.LeftVolumes{ID: appspec.VMID(s.ID, slot), Name: s.Name, Slot: slot, Pack: s.Pack, DiskBytes: 6 << 30, Since: new(time.Now())}
 }
 
 func (h *writingHome) addDeadNode() {

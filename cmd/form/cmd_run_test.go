@@ -21,7 +21,7 @@ import (
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/authors"
-	"github.com/formthefog/formation/crdt/place/plan"
+	"github.com/formthefog/formation/crdt/nodelabel"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/fogvm/guestwire"
 	"github.com/formthefog/formation/p2p"
@@ -72,7 +72,7 @@ func newTaskHome(t *testing.T) *taskHome {
 		Orders:   appspec.Orders{Phase: appspec.PhaseStopped},
 		Settings: appspec.Settings{DiskBytes: 500 << 30, Expose: []string{"80/tcp"}},
 		Env:      map[string]string{"MODE": "live"},
-		Labels:   map[string]string{plan.VolumesLabel: plan.VolumesKept, "disk": "ssd"},
+		Labels:   map[string]string{nodelabel.Volumes: nodelabel.VolumesKept, "disk": "ssd"},
 	})
 	if code, _, talk := h.formWithStdin(hunter, "secret", "set", "web", "DB", "--env"); code != 0 {
 		t.Fatal(talk)
@@ -144,7 +144,7 @@ func TestTaskHasTheInstancesSettingsAndIsRemoved(t *testing.T) {
 		t.Errorf("task %+v, request %+v", task, got.ExecRequest)
 	}
 	if !strings.HasPrefix(s.Name, "web-run-") || s.Pack != somePack || s.Replicas != 1 || s.Env["MODE"] != "live" || len(s.Expose) > 0 ||
-		s.Labels["disk"] != "ssd" || s.Labels[plan.VolumesLabel] != "" || s.MemoryBytes != 2<<30 || s.DiskBytes != tasks.TaskDisk {
+		s.Labels["disk"] != "ssd" || s.Labels[nodelabel.Volumes] != "" || s.MemoryBytes != 2<<30 || s.DiskBytes != tasks.TaskDisk {
 		t.Errorf("spec %+v", s)
 	}
 	if who := secretReaders(t, got.secrets[0], hunter, 1, 2, 9); string(who) != "\x01\x09" {
@@ -220,7 +220,7 @@ func TestOnlyAbandonedTasksAreSwept(t *testing.T) {
 		h.addInstance(appspec.Spec{
 			Policy: appspec.Policy{Name: name, Replicas: replicas},
 			Orders: appspec.Orders{Phase: phase},
-			Labels: map[string]string{plan.TasksLabel: plan.TasksRun},
+			Labels: map[string]string{nodelabel.Tasks: nodelabel.TasksRun},
 			Env:    map[string]string{guestwire.TaskVariable: task.String(), "REASON": reason},
 		})
 	}

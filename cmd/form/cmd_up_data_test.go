@@ -13,7 +13,6 @@ import (
 	"github.com/formthefog/formation/cmd/internal/protocol/appinfo"
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/appspec"
-	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/fogvm/build/image"
 	"github.com/formthefog/formation/internal/testing/imagetest"
 	"github.com/formthefog/formation/store"
@@ -47,7 +46,7 @@ func (h *composeHome) describeCarry() (carry, disk string) {
 		carry = fmt.Sprint(imagetest.Must(c.ReadPackRoot(h.t.Context(), s, web.Pack)).Run.Data.Seeds[0].Carry)
 		return nil
 	}))
-	return carry, plan.Incarnation(&web, web.Pack)
+	return carry, appspec.Incarnation(&web, web.Pack)
 }
 
 func TestUpCarriesDataOverUntilItIsInVolumes(t *testing.T) {
@@ -56,7 +55,7 @@ func TestUpCarriesDataOverUntilItIsInVolumes(t *testing.T) {
 	writeProjectFile(t, "src/edited", "1")
 	h.shipWritableCopy()
 	old := h.service("web")
-	first := plan.Incarnation(&old, old.Pack)
+	first := appspec.Incarnation(&old, old.Pack)
 	expect := func(wantCarry string) {
 		t.Helper()
 		if carry, disk := h.describeCarry(); carry != wantCarry || disk != first {
@@ -106,7 +105,7 @@ func TestUpCarriesDataOverAfterAnUndoneRelease(t *testing.T) {
 	p := h.planUp(deploy.UpRequest{})
 	undone.Store(false)
 	imagetest.Must(p.Apply(t.Context()))
-	if carry, disk := h.describeCarry(); carry != "[{/.compose/1 [] true}]" || disk != plan.Incarnation(&old, old.Pack) {
+	if carry, disk := h.describeCarry(); carry != "[{/.compose/1 [] true}]" || disk != appspec.Incarnation(&old, old.Pack) {
 		t.Errorf("the pack carries %s over, from the disk %s; want the disk %s", carry, disk, old.Disk)
 	}
 }

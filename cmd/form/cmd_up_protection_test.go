@@ -22,7 +22,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/protocol/sitepass"
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/appspec"
-	"github.com/formthefog/formation/crdt/place/plan"
+	"github.com/formthefog/formation/crdt/nodelabel"
 	"github.com/formthefog/formation/crdt/reach"
 	"github.com/formthefog/formation/crdt/seal"
 	"github.com/formthefog/formation/crdt/stmt"
@@ -64,7 +64,7 @@ func newPrivateSite(t *testing.T) *privateSite {
 		must(t, err)
 		return edit.Spec(t.Context(), c, i, func(s *appspec.Spec) {
 			s.Domains, s.Jobs = append(s.Domains, "added.test"), map[string]appspec.Job{"dump": {Cron: "@daily", Command: []string{"/app"}}}
-			s.Labels[plan.JobsLabel] = plan.JobsRun
+			s.Labels[nodelabel.Jobs] = nodelabel.JobsRun
 		})
 	})
 	return h
@@ -297,7 +297,7 @@ func TestDownKeepsVolumesWhoseLabelIsGone(t *testing.T) {
 	h := &privateSite{composeHome: newComposeHome(t)}
 	h.setServices(appService)
 	h.expect("up -d", 0, "app created")
-	h.edit("app", func(s *appspec.Spec) { delete(s.Labels, plan.VolumesLabel) })
+	h.edit("app", func(s *appspec.Spec) { delete(s.Labels, nodelabel.Volumes) })
 	h.setServices("other: {image: app:2, ports: [80]}")
 	h.expect("up -d --remove-orphans", 0, "other created, app stopped")
 	h.expect("down --remove-orphans", 0, "app stopped, other deleted", "the volumes of an earlier release")
@@ -306,7 +306,7 @@ func TestDownKeepsVolumesWhoseLabelIsGone(t *testing.T) {
 func TestAFurtherServiceGetsTheProtectionOfItsProject(t *testing.T) {
 	h, host := &privateSite{composeHome: newComposeHome(t)}, stmt.KeyOf(testKey(9))
 	must(t, h.daemon.SetNode(t.Context(), crdt.Node{Addrs: h.daemon.addrs, Total: crdt.Resources{CPUs: 8, Memory: 1 << 36, Disk: 1 << 40}, Labels: map[string]string{
-		plan.HostsLabel: plan.HostsNamed, plan.ImagesLabel: plan.ImagesRun, plan.FeaturesLabel: plan.OwnFeatures,
+		nodelabel.Hosts: nodelabel.HostsNamed, nodelabel.Images: nodelabel.ImagesRun, nodelabel.Features: nodelabel.OwnFeatures,
 	}}))
 	h.setServices("web: {image: app:1}", "tool: {image: app:2, profiles: [more]}")
 	h.expect("up -d --on "+host.String(), 0, "web created")

@@ -11,7 +11,6 @@ import (
 	"github.com/formthefog/formation/cmd/internal/protocol/api"
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/appspec"
-	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/crdt/reach"
 )
 
@@ -36,7 +35,7 @@ func TestRenamedServiceKeepsItsInstance(t *testing.T) {
 	h.expect("up -d --remove-orphans", 0, "organizer updated", "shop-planner becomes shop-organizer", "KEY")
 	h.expectData("organizer", "/data", data)
 	after := h.service("organizer")
-	if h.service("planner").ID != "" || plan.Incarnation(&after, after.Pack) != plan.Incarnation(&before, before.Pack) ||
+	if h.service("planner").ID != "" || appspec.Incarnation(&after, after.Pack) != appspec.Incarnation(&before, before.Pack) ||
 		!reach.IsPublic(&after, "tcp", 3000) || h.valueOf("organizer", "TOKEN") != hunter {
 		t.Errorf("before: %+v\nafter: %+v", before, after)
 	}

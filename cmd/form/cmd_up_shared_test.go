@@ -5,7 +5,7 @@ import (
 	"testing"
 
 	"github.com/formthefog/formation/crdt/appspec"
-	"github.com/formthefog/formation/crdt/place/plan"
+	"github.com/formthefog/formation/crdt/nodelabel"
 	"github.com/formthefog/formation/fogvm/guestwire"
 	storerun "github.com/formthefog/formation/store/run"
 )
@@ -21,7 +21,7 @@ func TestUpLetsServicesJoinAndLeaveAVM(t *testing.T) {
 	h.setServices(web, worker, "proxy: {image: app:1, depends_on: [a]}")
 	h.expect("up -d", 0, "a updated, proxy created, web updated", "run in one VM")
 	shared := h.service("web")
-	if shared.ID != alone.ID || h.service("a").ID != "" || shared.Labels[plan.ServicesLabel] == "" || h.service("proxy").Labels[plan.ServicesLabel] == "" {
+	if shared.ID != alone.ID || h.service("a").ID != "" || shared.Labels[nodelabel.Services] == "" || h.service("proxy").Labels[nodelabel.Services] == "" {
 		t.Errorf("want a in the instance of web, and both web and proxy on new nodes; the instances are %+v", h.daemon.View().Instances())
 	}
 	if len(secretReaders(t, h.secret(shared.ID, storerun.ServiceSecret("a", "s")), "one", 1)) != 1 {

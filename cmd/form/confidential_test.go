@@ -19,7 +19,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/protocol/keystore"
 	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/authors"
-	"github.com/formthefog/formation/crdt/place/plan"
+	"github.com/formthefog/formation/crdt/nodelabel"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/internal/testing/imagetest"
 	settings "github.com/formthefog/formation/store/run"
@@ -49,7 +49,7 @@ func TestConfidentialShipNeedsHardwareAndHosts(t *testing.T) {
 		h.expect(0, line, "UNPROTECTED")
 		h.expect(0, line+" --json", `"simulated": true`)
 	}
-	if now := h.spec(id); now.Generation != before.Generation || now.Labels[plan.TEELabel] != "" {
+	if now := h.spec(id); now.Generation != before.Generation || now.Labels[nodelabel.TEE] != "" {
 		t.Errorf("generation %d, was %d; labels %v", now.Generation, before.Generation, now.Labels)
 	}
 	h.expect(api.ExitUsage, "manage update db --allow-simulated=false", "cannot change", "another --name")
@@ -351,7 +351,7 @@ func TestAConfidentialInstanceGetsANewerKernelOnItsOwnFiles(t *testing.T) {
 	h.roots = h.roots[:2]
 	want := offer(false)
 	h.expect(0, "upgrade db", "gets the kernel 6.2")
-	if now := h.spec(id); now.Pack != want || !now.IsConfidential() || plan.Incarnation(&now, now.Pack) != plan.Incarnation(&before, before.Pack) {
+	if now := h.spec(id); now.Pack != want || !now.IsConfidential() || appspec.Incarnation(&now, now.Pack) != appspec.Incarnation(&before, before.Pack) {
 		t.Errorf("want the pack %s on the same disk: %+v", want, now)
 	}
 	h.expect(0, "exec db -- x")

@@ -7,6 +7,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/protocol/api"
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/appspec"
+	"github.com/formthefog/formation/crdt/nodelabel"
 	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/internal/codes"
@@ -14,7 +15,7 @@ import (
 
 func TestStatusNamesTheCommandThatGivesCopies(t *testing.T) {
 	h := newHome(t)
-	labels := map[string]string{plan.VolumesLabel: plan.VolumesKept}
+	labels := map[string]string{nodelabel.Volumes: nodelabel.VolumesKept}
 	id := h.addInstance(appspec.Spec{Policy: appspec.Policy{Name: "db", Replicas: 1}, Labels: labels})
 	const command = "update db --replicate sync"
 	if _, _, talk := h.form("status", "db"); !strings.Contains(talk, "form "+command+"\n") {
@@ -23,7 +24,7 @@ func TestStatusNamesTheCommandThatGivesCopies(t *testing.T) {
 	if _, out, _ := h.form("ls"); strings.Contains(out, "COPIES") {
 		t.Errorf("form ls has columns for copies that nobody has:\n%s", out)
 	}
-	must(t, h.daemon.SetNode(t.Context(), crdt.Node{Labels: map[string]string{plan.CopiesLabel: plan.CopiesKept}}))
+	must(t, h.daemon.SetNode(t.Context(), crdt.Node{Labels: map[string]string{nodelabel.Copies: nodelabel.CopiesKept}}))
 	before := h.spec(id)
 	if code, _, talk := h.form(strings.Fields(command)...); code != api.ExitOK {
 		t.Fatalf("exit %d: %s", code, talk)
@@ -42,7 +43,7 @@ func TestStatusNamesTheCommandThatGivesCopies(t *testing.T) {
 
 func TestTheCacheOfABuilderIsNotAtRisk(t *testing.T) {
 	var i api.Instance
-	i.Spec.Labels = map[string]string{plan.VolumesLabel: plan.VolumesKept, plan.TasksLabel: plan.TasksRun}
+	i.Spec.Labels = map[string]string{nodelabel.Volumes: nodelabel.VolumesKept, nodelabel.Tasks: nodelabel.TasksRun}
 	if cells := copiesCells(i); strings.Join(cells, "") != "" {
 		t.Errorf("form ls shows %q", cells)
 	}
@@ -83,9 +84,9 @@ func TestAnAppWithoutDataRisksNothing(t *testing.T) {
 	h := newHome(t)
 	id := h.addInstance(appspec.Spec{
 		Policy: appspec.Policy{Name: "web", Replicas: 1, Replicate: appspec.ReplicateSync},
-		Labels: map[string]string{plan.CopiesLabel: plan.CopiesKept},
+		Labels: map[string]string{nodelabel.Copies: nodelabel.CopiesKept},
 	})
-	must(t, h.daemon.SetNode(t.Context(), crdt.Node{Name: "alpha", Labels: map[string]string{plan.CopiesLabel: plan.CopiesKept}}))
+	must(t, h.daemon.SetNode(t.Context(), crdt.Node{Name: "alpha", Labels: map[string]string{nodelabel.Copies: nodelabel.CopiesKept}}))
 	h.daemon.word = api.StatusSuccess
 	const epoch = 1 << 16
 	claim := func(written codes.Written) {
@@ -107,7 +108,7 @@ func TestAnAppWithoutDataRisksNothing(t *testing.T) {
 	}
 	h.addInstance(appspec.Spec{
 		Policy: appspec.Policy{Name: "other", Replicas: 1, Replicate: appspec.ReplicateSync},
-		Labels: map[string]string{plan.VolumesLabel: plan.VolumesKept},
+		Labels: map[string]string{nodelabel.Volumes: nodelabel.VolumesKept},
 	})
 	claim(codes.WrittenNothing)
 	h.wantOutput("ls", "1/3 - nothing")

@@ -19,7 +19,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/protocol/api"
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/appspec"
-	"github.com/formthefog/formation/crdt/place/plan"
+	"github.com/formthefog/formation/crdt/nodelabel"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/fogvm/confidential/attest"
 	"github.com/formthefog/formation/fogvm/confidential/attest/simulated"
@@ -112,8 +112,8 @@ func newTEEHome(t *testing.T) *teeHome {
 		}
 	})
 	h.pack = h.putPack(settings.ConfidentialOn)
-	labels := map[string]string{plan.ConfidentialLabel: plan.ConfidentialRun, plan.TEELabel: plan.TEESimulated, plan.HostsLabel: plan.HostsNamed}
-	labels[plan.VolumesLabel], labels[plan.RestoresLabel] = plan.VolumesKept, plan.RestoresRun
+	labels := map[string]string{nodelabel.Confidential: nodelabel.ConfidentialRun, nodelabel.TEE: nodelabel.TEESimulated, nodelabel.Hosts: nodelabel.HostsNamed}
+	labels[nodelabel.Volumes], labels[nodelabel.Restores] = nodelabel.VolumesKept, nodelabel.RestoresRun
 	must(t, d.SetNode(t.Context(), crdt.Node{Addrs: d.addrs, Labels: labels, Total: crdt.Resources{CPUs: 4, Memory: 8 << 30, Disk: 100 << 30}}))
 	return h
 }

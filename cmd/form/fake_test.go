@@ -32,6 +32,7 @@ import (
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/authors"
+	"github.com/formthefog/formation/crdt/nodelabel"
 	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/crdt/statesync"
 	"github.com/formthefog/formation/crdt/stmt"
@@ -101,7 +102,7 @@ type (
 
 // SetNode adds the label by which a node is above the floor.
 func (d *daemon) SetNode(ctx context.Context, n crdt.Node) error {
-	n.Labels = client.Edits{Set: map[string]string{plan.FeaturesLabel: plan.OwnFeatures}}.ApplyTo(n.Labels)
+	n.Labels = client.Edits{Set: map[string]string{nodelabel.Features: nodelabel.OwnFeatures}}.ApplyTo(n.Labels)
 	return d.Replica.SetNode(ctx, n)
 }
 

@@ -82,7 +82,7 @@ func newDataHome(t *testing.T, shipFlags ...string) *dataHome {
 		return ids, err
 	}
 	d.onCheckpoint = func(instance string, r api.CheckpointRequest) error {
-		return h.request(func() error { return h.checkpoint(plan.VMID(instance, r.Slot), r) })
+		return h.request(func() error { return h.checkpoint(appspec.VMID(instance, r.Slot), r) })
 	}
 	d.onDisks = func(instance string) []api.Disk { // a test sets those in use
 		all := guests.New(guests.SharedVMs{Manager: h.vms}, func(string) bool { return false }).Disks(instance)
@@ -150,7 +150,7 @@ func (h *dataHome) reconcile() error {
 	var claims []crdt.Claim
 	for _, s := range h.instances() {
 		for slot := range s.Replicas {
-			vm := vmhost.VM{ID: plan.VMID(s.ID, slot), Incarnation: plan.Incarnation(&s, s.Pack), Restart: plan.RestartToken(&s), Pack: s.Pack,
+			vm := vmhost.VM{ID: appspec.VMID(s.ID, slot), Incarnation: appspec.Incarnation(&s, s.Pack), Restart: plan.RestartToken(&s), Pack: s.Pack,
 				OwnerKey: s.Owner.String(), Run: true, Kernel: "k", Initrd: "i", Lowers: []string{"l"},
 				VCPU: 1, MemoryBytes: s.MemoryBytes, DiskBytes: vmhost.MinDisk, VolumeBytes: vmhost.MinDisk,
 				Restore: s.Restores[slot].ID, RestoreIsRequired: s.Restores[slot].Required}
@@ -235,7 +235,7 @@ func (h *dataHome) serveVolumes(ctx context.Context, _ peer.ID, c net.Conn) {
 	if !acceptStream(c, &r) {
 		return
 	}
-	vm, reply := plan.VMID(r.Instance, r.Slot), func(size int64) error { return api.WriteHeader(c, api.VolumesReply{Size: size}) }
+	vm, reply := appspec.VMID(r.Instance, r.Slot), func(size int64) error { return api.WriteHeader(c, api.VolumesReply{Size: size}) }
 	var err error
 	if !r.Restore {
 		err = h.vms.SendCheckpoint(ctx, vm, r.Checkpoint, stepWriter{h, c}, reply)
@@ -318,7 +318,7 @@ func (h *dataHome) serveChanges(_ context.Context, _ peer.ID, c net.Conn) {
 
 // table opens the volumes of an instance. Each row is a byte, four to a block.
 func (h *dataHome) table(name string) *os.File {
-	f, err := os.OpenFile(filepath.Join(h.dir, "vms", ".volumes", plan.VMID(h.named(name).ID, 0), "disk.raw"), os.O_RDWR, 0)
+	f, err := os.OpenFile(filepath.Join(h.dir, "vms", ".volumes", appspec.VMID(h.named(name).ID, 0), "disk.raw"), os.O_RDWR, 0)
 	must(h.t, err)
 	return f
 }

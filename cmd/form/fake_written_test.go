@@ -22,7 +22,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/protocol/keystore"
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/appspec"
-	"github.com/formthefog/formation/crdt/place/plan"
+	"github.com/formthefog/formation/crdt/nodelabel"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/fogvm/guestwire"
 	"github.com/formthefog/formation/internal/codes"
@@ -71,7 +71,7 @@ func newWritingHome(t *testing.T) *writingHome {
 
 // publishNode lets the node hold the packs of all instances.
 func (h *writingHome) publishNode() {
-	labels := map[string]string{plan.CopiesLabel: plan.CopiesKept, plan.ServicesLabel: plan.ServicesRun, plan.MountsLabel: plan.MountsMerged, plan.FeaturesLabel: plan.OwnFeatures}
+	labels := map[string]string{nodelabel.Copies: nodelabel.CopiesKept, nodelabel.Services: nodelabel.ServicesRun, nodelabel.Mounts: nodelabel.MountsMerged, nodelabel.Features: nodelabel.OwnFeatures}
 	holds := lists.Unique(lists.Map(h.daemon.View().Instances(), func(s appspec.Spec) string { return s.Pack }))
 	must(h.t, h.daemon.SetNode(h.t.Context(), crdt.Node{Name: "alpha", Addrs: h.daemon.addrs, Labels: labels, Holds: holds}))
 }
@@ -171,7 +171,7 @@ func (h *writingHome) wantShape(service string, replicas int, copies string) {
 
 func (h *writingHome) diskOf(service string) string {
 	s := h.service(service)
-	return plan.Incarnation(&s, s.Pack)
+	return appspec.Incarnation(&s, s.Pack)
 }
 
 // useLimitedKey makes the following commands run with a key that may only deploy these instances.

@@ -11,7 +11,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/owner/conn/kit"
 	"github.com/formthefog/formation/cmd/internal/protocol/api"
 	"github.com/formthefog/formation/crdt/appspec"
-	"github.com/formthefog/formation/crdt/place/plan"
+	"github.com/formthefog/formation/crdt/nodelabel"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/internal/testing/imagetest"
 	"github.com/formthefog/formation/internal/testing/testtier"
@@ -123,7 +123,7 @@ func TestImagesAreKeptFromOlderNodes(t *testing.T) {
 	var root store.Root
 	for _, root.Run.Image = range []string{"node:22", ""} {
 		edit.SetSpecPack(&spec, cid.MustParse(somePack), &root)
-		if _, required := spec.Labels[plan.ImagesLabel]; required != (root.Run.Image != "") {
+		if _, required := spec.Labels[nodelabel.Images]; required != (root.Run.Image != "") {
 			t.Errorf("with the image %q the instance requires the labels %v; want the images label only for an image", root.Run.Image, spec.Labels)
 		}
 	}

@@ -10,13 +10,13 @@ import (
 
 	"github.com/formthefog/formation/cmd/internal/protocol/api"
 	"github.com/formthefog/formation/crdt"
-	"github.com/formthefog/formation/crdt/place/plan"
+	"github.com/formthefog/formation/crdt/nodelabel"
 	"github.com/formthefog/formation/crdt/stmt"
 )
 
 func TestDoctorNamesTheOwnersOlderNodes(t *testing.T) {
 	h := newHome(t)
-	labels := map[string]string{plan.FeaturesLabel: plan.OwnFeatures}
+	labels := map[string]string{nodelabel.Features: nodelabel.OwnFeatures}
 	h.addNodeRecord(testKey(2), crdt.Node{Name: "stranger", Version: "bac285a6", Labels: labels})
 	if _, out, _ := h.form("doctor"); strings.Contains(out, "versions") {
 		t.Errorf("a stranger's node is reported:\n%s", out)

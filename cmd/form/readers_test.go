@@ -7,14 +7,13 @@ import (
 	"testing"
 
 	"github.com/formthefog/formation/cmd/internal/protocol/api"
-	"github.com/formthefog/formation/cmd/internal/protocol/nodelabel"
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/appspec"
-	"github.com/formthefog/formation/crdt/place/plan"
+	"github.com/formthefog/formation/crdt/nodelabel"
 	"github.com/formthefog/formation/crdt/stmt"
 )
 
-var namedHosts = map[string]string{plan.HostsLabel: plan.HostsNamed}
+var namedHosts = map[string]string{nodelabel.Hosts: nodelabel.HostsNamed}
 
 func (h *home) addNodeRecord(key ed25519.PrivateKey, n crdt.Node) stmt.Key {
 	h.t.Helper()
@@ -42,7 +41,7 @@ func TestReadersIncludeIngressesLaterHostsAndFormerHosts(t *testing.T) {
 	h.daemon.disks = []api.Disk{{State: api.DiskVolumesLeft}}
 	first, later := h.addNodeRecord(testKey(2), crdt.Node{Name: "first", Labels: namedHosts}), h.addNodeRecord(testKey(3), crdt.Node{Name: "later", Labels: namedHosts})
 	h.addNodeRecord(testKey(4), crdt.Node{Name: "front", Labels: map[string]string{nodelabel.Ingress: "on"}})
-	h.addNodeRecord(testKey(5), crdt.Node{Name: "closed", Labels: map[string]string{nodelabel.Ingress: "on", plan.HostsLabel: plan.HostsNamed, plan.AcceptLabel: "keys:"}})
+	h.addNodeRecord(testKey(5), crdt.Node{Name: "closed", Labels: map[string]string{nodelabel.Ingress: "on", nodelabel.Hosts: nodelabel.HostsNamed, nodelabel.Accept: "keys:"}})
 	id := h.addInstance(appspec.Spec{
 		Policy:   appspec.Policy{Name: "shop", Replicas: 2, Operators: []stmt.Key{first, later}},
 		Settings: appspec.Settings{Expose: []string{"80/tcp public"}},

@@ -14,12 +14,12 @@ import (
 	"github.com/formthefog/formation/cmd/internal/protocol/text/advice"
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/appspec"
-	"github.com/formthefog/formation/crdt/place/plan"
+	"github.com/formthefog/formation/crdt/nodelabel"
 	"github.com/formthefog/formation/crdt/stmt"
 )
 
 // onlyOperators is the label of a node that accepts the instances of one key.
-var onlyOperators = map[string]string{plan.AcceptLabel: plan.AcceptLabelOf(false, []stmt.Key{stmt.KeyOf(testKey(7))})}
+var onlyOperators = map[string]string{nodelabel.Accept: nodelabel.AcceptOf(false, []stmt.Key{stmt.KeyOf(testKey(7))})}
 
 // addNode adds another node's own record to the state.
 func (h *home) addNode(node ed25519.PrivateKey, name string, addrs []string) {
@@ -71,7 +71,7 @@ func TestInviteWarnsWhenNoNodeAcceptsMembers(t *testing.T) {
 	}{
 		{onlyOperators, "owner", true},
 		{onlyOperators, "node", false},
-		{map[string]string{plan.AcceptLabel: plan.AcceptLabelOf(true, nil)}, "owner", false},
+		{map[string]string{nodelabel.Accept: nodelabel.AcceptOf(true, nil)}, "owner", false},
 	} {
 		must(t, h.daemon.SetNode(t.Context(), crdt.Node{Labels: tc.labels}))
 		code, out, talk := h.form("net", "invite", "--role", tc.role)

@@ -14,7 +14,6 @@ import (
 	"github.com/formthefog/formation/cmd/internal/node/self/nodetest"
 	"github.com/formthefog/formation/cmd/internal/protocol/api"
 	"github.com/formthefog/formation/crdt/appspec"
-	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/internal/testing/testwait"
 )
@@ -56,7 +55,7 @@ func TestOwnerLeavesAndComesBack(t *testing.T) {
 	testwait.UntilNil(t, 60*time.Second, "it runs", func() error { return runs(home) })
 	disk := ""
 	for _, p := range procs {
-		file := filepath.Join(p.dir, "data", "vms", plan.VMID(id, 0), "disk.raw")
+		file := filepath.Join(p.dir, "data", "vms", appspec.VMID(id, 0), "disk.raw")
 		if _, err := os.Stat(file); err == nil {
 			disk = file
 		}

@@ -18,7 +18,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/protocol/api"
 	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/instancekey"
-	"github.com/formthefog/formation/crdt/place/plan"
+	"github.com/formthefog/formation/crdt/nodelabel"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/fogvm/confidential/custody"
 	"github.com/formthefog/formation/fogvm/confidential/custody/custodytest"
@@ -69,7 +69,7 @@ func TestAConfidentialReplicaIsTakenOverWhileItsOwnerIsAway(t *testing.T) {
 			Grant: custody.NewGrant(time.Now().Unix(), true),
 		},
 		Settings: appspec.Settings{Pack: pack.String()},
-		Labels:   map[string]string{plan.ConfidentialLabel: plan.ConfidentialRun},
+		Labels:   map[string]string{nodelabel.Confidential: nodelabel.ConfidentialRun},
 	})
 	must(err)
 	_, err = nodes[hosts[0]].Submit(ctx, raws)

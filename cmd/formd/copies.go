@@ -5,7 +5,7 @@ import (
 	"sync"
 	"time"
 
-	"github.com/formthefog/formation/crdt/place/plan"
+	"github.com/formthefog/formation/crdt/nodelabel"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/fogvm/copies"
 )
@@ -19,7 +19,7 @@ func (d *formd) openCopies() (err error) {
 		IsDead: func(node stmt.Key) bool {
 			_, dead := d.prober.Dead()[node]
 			n, known := d.state.View().Node(node)
-			return dead || !known || plan.Unwritable(n.Labels)
+			return dead || !known || nodelabel.Unwritable(n.Labels)
 		},
 		MostBytes: func(id string) int64 { return d.rec.MostCopyBytes(id) }, OnDiskError: d.diskWatch.NoteFailure,
 		Admit: func(id string, from stmt.Key, withCopy bool) (string, error) {

@@ -5,7 +5,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/protocol/api"
 	"github.com/formthefog/formation/cmd/internal/protocol/attention"
 	"github.com/formthefog/formation/cmd/internal/protocol/config"
-	"github.com/formthefog/formation/crdt/place/plan"
+	"github.com/formthefog/formation/crdt/nodelabel"
 )
 
 // openDiskWatch makes a node with a sick disk drop out of the copies. With a broken one it also stops answering probes.
@@ -41,7 +41,7 @@ func (d *formd) isDiskWritable() bool {
 func (d *formd) changingLabels() map[string]string {
 	labels := d.terms.Labels()
 	if trouble := d.diskWatch.Verdict().Trouble; trouble != "" {
-		labels[plan.DiskLabel] = string(trouble)
+		labels[nodelabel.Disk] = string(trouble)
 	}
 	switch {
 	case d.state.HasLostState():

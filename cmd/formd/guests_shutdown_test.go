@@ -8,7 +8,7 @@ import (
 	"time"
 
 	"github.com/formthefog/formation/cmd/internal/protocol/api"
-	"github.com/formthefog/formation/crdt/place/plan"
+	"github.com/formthefog/formation/crdt/nodelabel"
 	"github.com/formthefog/formation/internal/testing/testwait"
 	"github.com/formthefog/formation/internal/wakeup"
 )
@@ -55,7 +55,7 @@ func TestHostHandsItsCopiedReplicasOverBeforeAReboot(t *testing.T) {
 	}
 	testwait.Until(t, time.Minute, "the node to accept replicas", func() bool {
 		n := first.describe().Node
-		return !n.Draining && n.Labels[plan.LeavingLabel] == ""
+		return !n.Draining && n.Labels[nodelabel.Leaving] == ""
 	})
 
 	if code := second.terminate(); code != api.ExitOK {

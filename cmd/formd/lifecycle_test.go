@@ -22,7 +22,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/protocol/config"
 	"github.com/formthefog/formation/cmd/internal/protocol/history"
 	"github.com/formthefog/formation/crdt/appspec"
-	"github.com/formthefog/formation/crdt/place/plan"
+	"github.com/formthefog/formation/crdt/nodelabel"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/internal/boottime"
 	"github.com/formthefog/formation/internal/testing/testwait"
@@ -220,7 +220,7 @@ func TestTheSocketAdmitsItsOwner(t *testing.T) {
 		return nil
 	})
 	nodes, err := p.local.Nodes(ctx)
-	if err != nil || nodes[0].Labels[plan.AcceptLabel] != plan.AcceptLabelOf(false, []stmt.Key{stmt.KeyOf(c.owner)}) {
+	if err != nil || nodes[0].Labels[nodelabel.Accept] != nodelabel.AcceptOf(false, []stmt.Key{stmt.KeyOf(c.owner)}) {
 		t.Errorf("accept label %q, %v", nodes[0].Labels, err)
 	}
 	// The socket refuses the owner's routes, and the owner's session refuses the socket's.

@@ -22,7 +22,6 @@ import (
 	"github.com/formthefog/formation/cmd/internal/protocol/api"
 	"github.com/formthefog/formation/cmd/internal/protocol/appinfo"
 	"github.com/formthefog/formation/crdt/appspec"
-	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/crdt/reach"
 	"github.com/formthefog/formation/internal/codes"
 	"github.com/formthefog/formation/internal/lists"
@@ -275,7 +274,7 @@ func (s *swarm) describe(ctx context.Context, at *node, i api.Instance, guests [
 		}
 	}
 	get := func(host string) string {
-		return strings.Replace(s.visit(ctx, at, host, 0), plan.VMID(i.ID, 0), appOf(i), 1)
+		return strings.Replace(s.visit(ctx, at, host, 0), appspec.VMID(i.ID, 0), appOf(i), 1)
 	}
 	f.set("GET its public name", get(publicName(i.Name)))
 	f.set("is private", i.Spec.Private)

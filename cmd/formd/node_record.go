@@ -11,12 +11,11 @@ import (
 	"github.com/formthefog/formation/cmd/internal/protocol/accesslog"
 	"github.com/formthefog/formation/cmd/internal/protocol/api"
 	"github.com/formthefog/formation/cmd/internal/protocol/config"
-	"github.com/formthefog/formation/cmd/internal/protocol/nodelabel"
 	"github.com/formthefog/formation/cmd/internal/protocol/sitepass"
 	"github.com/formthefog/formation/cmd/internal/protocol/text/phrase"
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/nodelabel"
 	"github.com/formthefog/formation/crdt/place"
-	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/crdt/stmt"
 )
 
@@ -37,13 +36,13 @@ func (d *formd) buildNodeRecord() (crdt.Node, error) {
 		n.Labels[accesslog.Label] = form
 	}
 	maps.Copy(n.Labels, d.keys.Labels())
-	n.Labels[plan.HostsLabel], n.Labels[place.ArchLabel] = plan.HostsNamed, offer.Arch(d.cfg, runtime.GOARCH)
-	n.Labels[plan.JobsLabel] = plan.JobsRun
+	n.Labels[nodelabel.Hosts], n.Labels[place.ArchLabel] = nodelabel.HostsNamed, offer.Arch(d.cfg, runtime.GOARCH)
+	n.Labels[nodelabel.Jobs] = nodelabel.JobsRun
 	if d.cfg.Witness {
-		n.Labels[plan.WitnessLabel] = plan.WitnessVotes
+		n.Labels[nodelabel.Witness] = nodelabel.WitnessVotes
 	}
 	if d.id.RootKey != nil {
-		n.Labels[plan.RootKeyLabel] = plan.RootKeyKept
+		n.Labels[nodelabel.RootKey] = nodelabel.RootKeyKept
 	}
 	if n.Total, err = offer.Measure(d.cfg); err != nil {
 		return n, err

@@ -12,7 +12,7 @@ import (
 
 	"github.com/formthefog/formation/cmd/internal/protocol/api"
 	"github.com/formthefog/formation/cmd/internal/protocol/history"
-	"github.com/formthefog/formation/crdt/place/plan"
+	"github.com/formthefog/formation/crdt/nodelabel"
 	"github.com/formthefog/formation/internal/testing/testwait"
 )
 
@@ -40,7 +40,7 @@ func TestUnwritableVotesAreReported(t *testing.T) {
 			return fmt.Errorf("history ends with %q", last)
 		}
 		nodes, err := p.local.Nodes(t.Context())
-		if err != nil || len(nodes) != 1 || plan.Unwritable(nodes[0].Labels) != (writable == 0) || (nodes[0].Disk == 0) != (writable == 0) {
+		if err != nil || len(nodes) != 1 || nodelabel.Unwritable(nodes[0].Labels) != (writable == 0) || (nodes[0].Disk == 0) != (writable == 0) {
 			return errors.Join(err, fmt.Errorf("nodes: %+v", nodes))
 		}
 		return nil

@@ -18,7 +18,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/owner/data/rollback"
 	"github.com/formthefog/formation/cmd/internal/protocol/api"
 	"github.com/formthefog/formation/cmd/internal/protocol/text/progress"
-	"github.com/formthefog/formation/crdt/place/plan"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/internal/codes"
 	"github.com/formthefog/formation/internal/testing/testwait"
@@ -167,7 +167,7 @@ func TestTheDiskInUseIsTheWayBackFromAReleaseThatTheQuotaRefuses(t *testing.T) {
 	r.edit("db", "saved")
 	spec, err := r.c.VerifiedSpec(r.ctx, r.instance("db").ID)
 	r.must(err)
-	back := rollback.DiskRestoreRequest{Instance: r.instance("db"), Disk: plan.Incarnation(&spec, spec.Pack), Wait: true}
+	back := rollback.DiskRestoreRequest{Instance: r.instance("db"), Disk: appspec.Incarnation(&spec, spec.Pack), Wait: true}
 	if _, err := rollback.RestoreDisk(r.ctx, r.c, back); verbs.ExitCode(err) != api.ExitUsage {
 		t.Errorf("the restore of the spec's own disk: %v", err)
 	}

@@ -27,7 +27,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/protocol/api"
 	"github.com/formthefog/formation/cmd/internal/protocol/history"
 	"github.com/formthefog/formation/cmd/internal/protocol/text/progress"
-	"github.com/formthefog/formation/crdt/place/plan"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/internal/testing/testwait"
 	"github.com/formthefog/formation/store"
 )
@@ -35,7 +35,7 @@ import (
 // openDisk opens the disk of replica 0. Its first bytes stand for the files outside the volumes.
 func (r *dataRig) openDisk(name string) *os.File {
 	i := r.instance(name)
-	f, err := os.OpenFile(filepath.Join(r.procOf(i.Replicas[0].Node).dir, "data", "vms", plan.VMID(i.ID, 0), "disk.raw"), os.O_RDWR, 0)
+	f, err := os.OpenFile(filepath.Join(r.procOf(i.Replicas[0].Node).dir, "data", "vms", appspec.VMID(i.ID, 0), "disk.raw"), os.O_RDWR, 0)
 	r.must(err)
 	return f
 }
@@ -260,7 +260,7 @@ func TestEraseDeletedVolumes(t *testing.T) {
 	r.must(r.checkpoint(r.ctx, "one"))
 	node, err := r.c.APIOf(r.ctx, deleted.Replicas[0].Node)
 	r.must(err)
-	if err := node.EraseVolumes(r.ctx, plan.VMID(deleted.ID, 0)); verbs.ExitCode(err) != api.ExitNotFound {
+	if err := node.EraseVolumes(r.ctx, appspec.VMID(deleted.ID, 0)); verbs.ExitCode(err) != api.ExitNotFound {
 		t.Errorf("erasing the volumes of an instance that exists: %v", err)
 	}
 	r.remove("db")
@@ -273,7 +273,7 @@ func TestEraseDeletedVolumes(t *testing.T) {
 	defer stranger.Close()
 	theirs, err := stranger.APIOf(r.ctx, deleted.Replicas[0].Node)
 	r.must(err)
-	if err := theirs.EraseVolumes(r.ctx, plan.VMID(deleted.ID, 0)); verbs.ExitCode(err) != api.ExitNotFound {
+	if err := theirs.EraseVolumes(r.ctx, appspec.VMID(deleted.ID, 0)); verbs.ExitCode(err) != api.ExitNotFound {
 		t.Errorf("erasing the volumes of another owner: %v", err)
 	}
 

@@ -28,7 +28,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/owner/data/restore"
 	"github.com/formthefog/formation/cmd/internal/protocol/api"
 	"github.com/formthefog/formation/cmd/internal/protocol/history"
-	"github.com/formthefog/formation/crdt/place/plan"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/internal/codes"
 	"github.com/formthefog/formation/internal/testing/testtier"
@@ -149,7 +149,7 @@ func (r *dataRig) procOf(node stmt.Key) *proc {
 }
 
 func (r *dataRig) volumesFile(i api.Instance, replica api.Replica) string {
-	return filepath.Join(r.procOf(replica.Node).dir, "data", "vms", ".volumes", plan.VMID(i.ID, replica.Slot), "disk.raw")
+	return filepath.Join(r.procOf(replica.Node).dir, "data", "vms", ".volumes", appspec.VMID(i.ID, replica.Slot), "disk.raw")
 }
 
 func (r *dataRig) write(name string, rows int) {

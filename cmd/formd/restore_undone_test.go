@@ -11,7 +11,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/owner/data/checkpoints"
 	"github.com/formthefog/formation/cmd/internal/owner/data/restore"
 	"github.com/formthefog/formation/cmd/internal/owner/data/rollback"
-	"github.com/formthefog/formation/crdt/place/plan"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/internal/codes"
 	"github.com/formthefog/formation/store"
 )
@@ -63,7 +63,7 @@ func TestNoWayBackRevivesTheSettingsOfAnUndoneRelease(t *testing.T) {
 			return err
 		}},
 		{"an earlier disk", true, func() error {
-			_, err := rollback.RestoreDisk(r.ctx, r.c, rollback.DiskRestoreRequest{Instance: r.instance("db"), Disk: plan.Incarnation(&spec, spec.Pack), Wait: true})
+			_, err := rollback.RestoreDisk(r.ctx, r.c, rollback.DiskRestoreRequest{Instance: r.instance("db"), Disk: appspec.Incarnation(&spec, spec.Pack), Wait: true})
 			return err
 		}},
 	} {

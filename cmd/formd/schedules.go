@@ -14,7 +14,6 @@ import (
 	"github.com/formthefog/formation/cmd/internal/protocol/history"
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/appspec"
-	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/fogvm/guestwire"
 	"github.com/formthefog/formation/fogvm/vmhost"
@@ -28,7 +27,7 @@ func (d *formd) openJobs() (err error) {
 		Self:      d.id.NodeKey(), Dir: d.dataPath("jobs"), List: d.newJobLister(), Find: d.findJobInstance, Now: d.now, Logger: log,
 		Dial: d.streams.Dialer(api.ProtoJobs),
 		Exec: func(ctx context.Context, instance string, slot int, req guestwire.ExecRequest) (net.Conn, error) {
-			c, err := d.vms.OpenExec(ctx, plan.VMID(instance, slot), req)
+			c, err := d.vms.OpenExec(ctx, appspec.VMID(instance, slot), req)
 			if errors.Is(err, vmhost.ErrNotRunning) || errors.Is(err, vmhost.ErrNotFound) {
 				return nil, runner.ErrNoVM
 			}

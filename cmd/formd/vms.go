@@ -11,6 +11,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/node/report/abuse"
 	"github.com/formthefog/formation/cmd/internal/protocol/api"
 	"github.com/formthefog/formation/cmd/internal/protocol/config"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/fogvm/vmhost"
@@ -36,7 +37,7 @@ func (d *formd) mostVolumeBytes(id string, has vmhost.Size) uint64 {
 	self, isPublished := v.Node(d.id.NodeKey())
 	for _, c := range w.Own(d.id.NodeKey()) {
 		spec, exists := v.Instance(c.Instance)
-		if !isPublished || !exists || plan.VMID(c.Instance, c.Slot) != id {
+		if !isPublished || !exists || appspec.VMID(c.Instance, c.Slot) != id {
 			continue
 		}
 		most := has.VolumeBytes + w.Free(self).Disk

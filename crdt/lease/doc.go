@@ -1,4 +1,4 @@
-// Package lease decides which node may run the one replica of a fenced instance. A [Voter] promises
+// Package lease decides which node may run the one replica of a leased instance. A [Voter] promises
 // its vote to one holder for a time, and a [Holder] collects a majority of the votes. Both are
 // pure: they use no clock, randomness, disk or network.
 //

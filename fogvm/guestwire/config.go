@@ -127,7 +127,7 @@ const (
 )
 
 // VolumesVariable is set to VolumesAwaited in an instance's environment until its volumes are
-// filled, if the node or form is too old for crdt.Spec.Restores. Meanwhile the VM runs no program of the pack, so that none initializes empty folders.
+// filled, if the node or form is too old for appspec.Spec.Restores. Meanwhile the VM runs no program of the pack, so that none initializes empty folders.
 const (
 	VolumesVariable = "FORMATION_VOLUMES"
 	VolumesAwaited  = "awaited"

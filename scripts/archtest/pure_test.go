@@ -24,7 +24,7 @@ var pure = []string{
 	"cmd/internal/node/replicas/jobs/ledger", "cmd/internal/owner/fleet/usage/report", "cmd/internal/protocol/meshpeers",
 	"cmd/internal/protocol/receipt", "cmd/internal/protocol/release",
 	"crdt", "crdt/appspec", "crdt/copyrules", "crdt/diskquota", "crdt/instancekey", "crdt/internal/noderecord",
-	"crdt/lease", "crdt/live", "crdt/names", "crdt/place", "crdt/place/plan", "crdt/reach",
+	"crdt/lease", "crdt/lease/leasing", "crdt/live", "crdt/names", "crdt/nodelabel", "crdt/place", "crdt/place/plan", "crdt/reach",
 	"fogvm/confidential/verity/veritysize", "fogvm/guestwire/meshaddr", "fogvm/vmhost/internal/pressure",
 	"internal/clip", "internal/codes", "internal/domain", "internal/fairshare",
 	"internal/fence", "internal/idle", "internal/lists",

@@ -9,6 +9,7 @@ import (
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/lease"
+	"github.com/formthefog/formation/crdt/nodelabel"
 	"github.com/formthefog/formation/crdt/place"
 	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/crdt/stmt"
@@ -103,7 +104,7 @@ func (s *Sim) workloadSpec(w Workload, i int) appspec.Spec {
 		Orders:   appspec.Orders{Phase: appspec.PhaseRunning},
 	}
 	if out.Replicate = w.Replicate; out.HasCopies() {
-		out.Labels = map[string]string{plan.CopiesLabel: plan.CopiesKept}
+		out.Labels = map[string]string{nodelabel.Copies: nodelabel.CopiesKept}
 	}
 	rng := chance.Stream(s.cfg.Seed, useVoters, uint64(i))
 	for _, v := range rng.Perm(len(s.nodes)) {
@@ -200,8 +201,8 @@ func anyNode(int) bool { return true }
 // addRunningReplica starts n with a running replica, and returns its claim.
 func (n *node) addRunningReplica(spec appspec.Spec, slot int) crdt.Claim {
 	v := &vm{owner: spec.Owner, run: true, pauseDelay: n.drawPauseDelay(), VM: plan.VM{
-		ID: plan.VMID(spec.ID, slot), Slot: plan.Slot{Instance: spec.ID, Slot: slot}, Pack: spec.Pack, Run: true,
-		Incarnation: plan.Incarnation(&spec, spec.Pack), Restart: plan.RestartToken(&spec),
+		ID: appspec.VMID(spec.ID, slot), Slot: plan.Slot{Instance: spec.ID, Slot: slot}, Pack: spec.Pack, Run: true,
+		Incarnation: appspec.Incarnation(&spec, spec.Pack), Restart: plan.RestartToken(&spec),
 		Fenced: spec.Partition == appspec.PartitionFence, Copied: spec.HasCopies(),
 	}}
 	if v.Copied {

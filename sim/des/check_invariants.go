@@ -18,7 +18,7 @@ const (
 	PromisesFit   Invariant = "promises-fit"              // no node reserves more than it has
 	OneReplica    Invariant = "one-replica-a-node"        // two replicas of an instance never share a node
 	OneKeeper     Invariant = "one-keeper-by-equal-views" // nodes with equal views agree on a slot's holder
-	FencedOnce    Invariant = "fenced-runs-once"          // a fenced instance never runs twice
+	FencedOnce    Invariant = "fenced-runs-once"          // a leased instance never runs twice
 	Believed      Invariant = "honest-is-believed"        // no node refuses an honest statement
 	Refused       Invariant = "damaged-is-refused"        // all nodes refuse damaged and forged statements
 	Resynced      Invariant = "asks-after-sleep"          // a node that slept synchronises before it plans
@@ -57,7 +57,7 @@ func (s *Sim) engineError(format string, args ...any) { s.reportBroken(Engine, f
 // Executing returns the nodes on which a replica's VM executes at this moment, including
 // unreachable ones.
 func (s *Sim) Executing(slot plan.Slot) []int {
-	id := plan.VMID(slot.Instance, slot.Slot)
+	id := appspec.VMID(slot.Instance, slot.Slot)
 	var out []int
 	for i, n := range s.nodes {
 		if v := n.vms[id]; v != nil && n.isExecuting(v) {
@@ -79,7 +79,7 @@ func (s *Sim) indexContracts() {
 	}
 }
 
-// checkFences checks, after every event, that no fenced instance has two executing VMs.
+// checkFences checks, after every event, that no leased instance has two executing VMs.
 func (s *Sim) checkFences() {
 	for _, id := range s.fenced {
 		on := s.Executing(plan.Slot{Instance: id})

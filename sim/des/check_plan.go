@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/internal/codes"
@@ -27,7 +28,7 @@ type checks struct {
 	falseDeaths, takeovers, falseTakeovers int
 	usurped                                int
 	perNode                                map[int32][]time.Duration
-	doubled                                map[string]bool // fenced instances that run twice now
+	doubled                                map[string]bool // leased instances that run twice now
 	data                                   map[plan.Slot][]*slotData
 }
 
@@ -206,7 +207,7 @@ func (s *Sim) countUsurpation(n *node, cl crdt.Claim) {
 	if n.wokeAt == 0 || n.bootTime()-n.wokeAt > time.Minute {
 		return
 	}
-	id := plan.VMID(cl.Instance, cl.Slot)
+	id := appspec.VMID(cl.Instance, cl.Slot)
 	for _, i := range s.Reachable() {
 		o := s.nodes[i]
 		v := o.vms[id]

@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	rules "github.com/formthefog/formation/crdt/copyrules"
 	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/crdt/stmt"
@@ -133,7 +134,7 @@ func (p *copyPart) leaveIfNeedless(a copyAnswer) {
 	}
 }
 
-func (p *copyPart) ownVM() *vm { return p.vms[plan.VMID(p.slot.Instance, p.slot.Slot)] }
+func (p *copyPart) ownVM() *vm { return p.vms[appspec.VMID(p.slot.Instance, p.slot.Slot)] }
 
 // isLent reports whether a VM has the disks.
 func (p *copyPart) isLent() bool {

@@ -16,7 +16,7 @@
 //     taken from another node.
 //   - Daemons and owners' tools come in two versions. The newer one publishes fields that the older
 //     one does not know.
-//   - After every event, the package checks that no fenced instance runs twice. It asks the VMs,
+//   - After every event, the package checks that no leased instance runs twice. It asks the VMs,
 //     not the shared state.
 //   - In every event that confirms a guest's write or makes a node a holder, the package checks that
 //     no confirmed write is lost.

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/lease/leasing"
 	"github.com/formthefog/formation/crdt/live"
 	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/crdt/stmt"
@@ -211,7 +212,7 @@ func (n *node) handleEvent(e *event) {
 		n.failIndirectProbe(e.a)
 	case evResume:
 	case evExtend:
-		n.applyExtension(e.load.(plan.Extension))
+		n.applyExtension(e.load.(leasing.Extension))
 	case evKept:
 		n.finishVotesWrite(e.load.(*votesWrite))
 	case evAsk:

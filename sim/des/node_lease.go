@@ -5,6 +5,7 @@ import (
 	"time"
 
 	"github.com/formthefog/formation/crdt/lease"
+	"github.com/formthefog/formation/crdt/lease/leasing"
 	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/crdt/stmt"
 )
@@ -12,7 +13,7 @@ import (
 // leases is a daemon's state as a voter and as a lease holder.
 type leases struct {
 	voter  *lease.Voter
-	tenant *plan.LeaseManager
+	tenant *leasing.Manager
 	polled uint64 // the state that the voter last processed
 	ver    uint64 // raised when a lease's status changes
 }
@@ -40,7 +41,7 @@ func (n *node) startLeases() {
 	if n.sim.cfg.Mutant == VotesForgotten {
 		memory = &lease.Memory{Boot: n.bootID()}
 	}
-	n.leases = leases{voter: lease.NewVoter(t, n.bootID(), n.bootTime(), memory), tenant: plan.NewLeaseManager(t, n.key)}
+	n.leases = leases{voter: lease.NewVoter(t, n.bootID(), n.bootTime(), memory), tenant: leasing.NewManager(t, n.key)}
 	if n.sim.cfg.Mutant != KeyAlone {
 		n.tenant.Run = n.runID()
 	}
@@ -66,7 +67,7 @@ func (n *node) stepLeases() {
 	now := n.bootTime()
 	if n.isSynced && n.polled != n.shared.id {
 		n.polled = n.shared.id
-		if plan.UpdateVoter(n.currentView().view, n.key, now, n.voter) {
+		if leasing.UpdateVoter(n.currentView().view, n.key, now, n.voter) {
 			n.saveVotes(nil)
 		}
 	}
@@ -84,15 +85,15 @@ func (n *node) stepLeases() {
 	}
 }
 
-func (n *node) fencedVMs() map[string]plan.FencedVM {
-	out := make(map[string]plan.FencedVM, len(n.vms))
+func (n *node) fencedVMs() map[string]leasing.VM {
+	out := make(map[string]leasing.VM, len(n.vms))
 	for id, v := range n.vms {
-		out[id] = plan.FencedVM{Fenced: v.Fenced, HeldUntil: v.leaseEndsAt, Stopped: v.statusOn(n).Phase == plan.VMStopped}
+		out[id] = leasing.VM{IsLeased: v.Fenced, HeldUntil: v.leaseEndsAt, Stopped: v.statusOn(n).Phase == plan.VMStopped}
 	}
 	return out
 }
 
-func (n *node) applyExtension(e plan.Extension) {
+func (n *node) applyExtension(e leasing.Extension) {
 	n.tenant.Told(e)
 	v := n.vms[e.VM]
 	if v == nil || !v.run || !v.Fenced || e.Until <= v.leaseEndsAt {
@@ -142,7 +143,7 @@ func (n *node) answerLeaseRequest(e *event) {
 		answer(lease.Answer{Reason: "its state is not synchronised"})
 		return
 	}
-	r, known, refusal := plan.CheckLeaseRequest(v, n.key, from, plan.LeaseRequest{
+	r, known, refusal := leasing.CheckRequest(v, n.key, from, leasing.Request{
 		Instance: q.Instance, Set: q.Set, Nonce: q.Nonce, Held: q.Held, Release: q.Release, Run: q.Run,
 	})
 	if refusal != "" {

@@ -10,6 +10,8 @@ import (
 	"time"
 
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/lease/leasing"
+	"github.com/formthefog/formation/crdt/nodelabel"
 	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/crdt/stmt"
 )
@@ -32,7 +34,7 @@ func (k planInputs) isEquivalent(o planInputs) bool {
 // lastPlan is a plan with the lease statuses that it saw. Their reasons change without notice.
 type lastPlan struct {
 	plan.Output
-	leases map[string]plan.LeaseStatus
+	leases map[string]leasing.Status
 }
 
 func (n *node) reconcileOnce() {
@@ -174,9 +176,9 @@ func (n *node) nodeRecord() crdt.Node {
 }
 
 func (s *Sim) nodeLabels(i int32) map[string]string {
-	out := map[string]string{plan.DisksLabel: plan.DisksKept}
+	out := map[string]string{nodelabel.Disks: nodelabel.DisksKept}
 	if s.cfg.KeepsCopies {
-		out[plan.CopiesLabel] = plan.CopiesKept
+		out[nodelabel.Copies] = nodelabel.CopiesKept
 	}
 	if s.cfg.Domains > 0 {
 		out["domain"] = fmt.Sprint("d", int(i)%s.cfg.Domains)

@@ -97,7 +97,7 @@ type Sim struct {
 	nodeLists    []nodeList
 	checks       checks
 	hasContracts bool     // some instance has a contract other than keep
-	fenced       []string // IDs of the fenced instances
+	fenced       []string // IDs of the leased instances
 	watch        *watchState
 	firsts       uint64
 	resting      bool          // owners make no more changes

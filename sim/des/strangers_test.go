@@ -8,6 +8,7 @@ import (
 
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/appspec"
+	"github.com/formthefog/formation/crdt/nodelabel"
 	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/internal/testing/testtier"
@@ -39,7 +40,7 @@ func TestStrangersGetNothingOfAnInstanceThatNamesItsHosts(t *testing.T) {
 				Settings: appspec.Settings{Pack: PackName(k + 1)},
 			}
 			if k%2 == 0 {
-				spec.Replicas, spec.Replicate, spec.Labels = 1, appspec.ReplicateSync, map[string]string{plan.CopiesLabel: plan.CopiesKept}
+				spec.Replicas, spec.Replicate, spec.Labels = 1, appspec.ReplicateSync, map[string]string{nodelabel.Copies: nodelabel.CopiesKept}
 			}
 			slots = append(slots, plan.Slot{Instance: s.Ship(0, 0, spec)})
 		}

@@ -5,6 +5,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/crdt/stmt"
 )
@@ -139,7 +140,7 @@ func (s *Sim) reportNodeChanges(n *node) {
 	}
 	for _, slot := range now {
 		if _, before := slices.BinarySearchFunc(was, slot, plan.Slot.Compare); !before {
-			fetched := n.takeFetchedBytes(n.vms[plan.VMID(slot.Instance, slot.Slot)].Pack)
+			fetched := n.takeFetchedBytes(n.vms[appspec.VMID(slot.Instance, slot.Slot)].Pack)
 			w.Replica(s.now, int(n.i), Replica{Slot: slot, Runs: true, Fetched: fetched})
 		}
 	}

@@ -160,7 +160,7 @@ func TestWrongAnswersAreFound(t *testing.T) {
 	}
 }
 
-// A fenced instance fails if it ran on two nodes at once, or was never seen. Other instances may do
+// A leased instance fails if it ran on two nodes at once, or was never seen. Other instances may do
 // both.
 func TestFencesAreChecked(t *testing.T) {
 	for _, c := range []struct {

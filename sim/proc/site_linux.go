@@ -10,7 +10,7 @@ import (
 	"time"
 
 	"github.com/formthefog/formation/crdt/appspec"
-	"github.com/formthefog/formation/crdt/place/plan"
+	"github.com/formthefog/formation/crdt/nodelabel"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/sim/scenario"
 )
@@ -64,7 +64,7 @@ func (r *run) openSite(ctx context.Context) error {
 	const name = "site"
 	spec := r.newSpec(name, 1, "", nil)
 	spec.DiskBytes, spec.Replicate, spec.Copies, spec.Expose = siteDisk, appspec.ReplicateSync, 2, []string{fmt.Sprint(sitePort, "/tcp public")}
-	spec.Labels = map[string]string{plan.VolumesLabel: plan.VolumesKept, plan.CopiesLabel: plan.CopiesKept}
+	spec.Labels = map[string]string{nodelabel.Volumes: nodelabel.VolumesKept, nodelabel.Copies: nodelabel.CopiesKept}
 	spec.Operators = []stmt.Key{r.nodes[serverA].key, r.nodes[serverB].key, r.nodes[witnessNode].key}
 	if err := r.shipThrough(ctx, r.ownerAt(0), r.nodes[serverA], spec); err != nil {
 		return err
@@ -109,7 +109,7 @@ func (r *run) awaitWholeSite(ctx context.Context) (i instance, _ error) {
 			return false, err.Error()
 		}
 		for _, n := range r.remainingNodes() {
-			if e := findEntry(nodes, n.key); !n.isWell() || e.Live != "alive" || plan.Unwritable(e.Labels) {
+			if e := findEntry(nodes, n.key); !n.isWell() || e.Live != "alive" || nodelabel.Unwritable(e.Labels) {
 				return false, fmt.Sprintf("n%d has not recovered", n.i)
 			}
 		}

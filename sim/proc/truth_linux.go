@@ -6,7 +6,7 @@ import (
 	"time"
 
 	"github.com/formthefog/formation/crdt"
-	"github.com/formthefog/formation/crdt/place/plan"
+	"github.com/formthefog/formation/crdt/nodelabel"
 )
 
 // watchStatus compares the status of the site with the truth, now and every second until the faults end.
@@ -59,7 +59,7 @@ func (r *run) findFalsehoods(i instance, nodes []nodeEntry) (wrong []string) {
 		say(!isAway && n.diskFault == "" && n.loss == 0 && e.Live == "dead", "n%d has been well, and listed as dead", n.i)
 		// A node that keeps nothing for the site need not notice its disk.
 		isNeeded := n.i == serverA || n.i == serverB || n.i == witnessNode
-		say(isNeeded && n.diskFault != "" && e.Live == "alive" && !plan.Unwritable(e.Labels), "n%d has been listed as well, despite: %s", n.i, n.diskFault)
+		say(isNeeded && n.diskFault != "" && e.Live == "alive" && !nodelabel.Unwritable(e.Labels), "n%d has been listed as well, despite: %s", n.i, n.diskFault)
 		for _, p := range i.Protection {
 			for _, c := range p.Copies {
 				say(c.Node == n.key && c.State == crdt.CopyInStep && (isAway || n.diskFault != ""), "the copy on n%d has been called in step, and has got no writes", n.i)

@@ -140,7 +140,7 @@ func (r *run) wakeNode(n *node) error {
 	return nil
 }
 
-// checkFences checks, from the VMs' output, that no fenced instance ever ran twice.
+// checkFences checks, from the VMs' output, that no leased instance ever ran twice.
 func (r *run) checkFences() {
 	for _, o := range r.owners {
 		for name, id := range o.named { // any order: entries are independent

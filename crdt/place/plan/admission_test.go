@@ -86,7 +86,7 @@ func overcommitted(c *cluster, n *simNode) string {
 	}
 	for s, cl := range n.claims {
 		waits := cl.Phase == crdt.ClaimClaimed || cl.Phase == crdt.ClaimFetching || cl.Phase == crdt.ClaimLaunching
-		if waits && n.vms[VMID(s.Instance, s.Slot)] == nil {
+		if waits && n.vms[appspec.VMID(s.Instance, s.Slot)] == nil {
 			sum = addResources(sum, c.sizes[s.Instance][cl.SpecGeneration])
 		}
 	}

@@ -9,6 +9,7 @@ import (
 
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/appspec"
+	"github.com/formthefog/formation/crdt/nodelabel"
 	"github.com/formthefog/formation/crdt/place"
 	"github.com/formthefog/formation/crdt/stmt"
 )
@@ -90,7 +91,7 @@ func largeWorld(n, m int) World {
 	for i := range n {
 		w.Nodes = append(w.Nodes, crdt.Node{
 			Key: stmt.Key{byte(i >> 8), byte(i), 1}, Total: crdt.Resources{CPUs: 64, Memory: 256 << 30, Disk: 4 << 40},
-			Labels: map[string]string{place.DomainLabel: fmt.Sprint("rack-", i%20), AcceptLabel: "any"},
+			Labels: map[string]string{place.DomainLabel: fmt.Sprint("rack-", i%20), nodelabel.Accept: "any"},
 		})
 	}
 	w.Ranks = &Ranks{}

@@ -53,7 +53,7 @@ func (p *planner) planBeside(s *appspec.Spec, claims []crdt.Claim, c crdt.Claim,
 // needsItsDisk reports whether the release of s must run on the disk of vm. That disk also stays if only its size or
 // the settings change.
 func needsItsDisk(s *appspec.Spec, c crdt.Claim, vm VMStatus) bool {
-	return vm.Incarnation == Incarnation(s, s.Pack) && (vm.Written != codes.WrittenNothing || c.Pack == s.Pack || vm.Size.Disk != place.Need(*s).Disk)
+	return vm.Incarnation == appspec.Incarnation(s, s.Pack) && (vm.Written != codes.WrittenNothing || c.Pack == s.Pack || vm.Size.Disk != place.Need(*s).Disk)
 }
 
 // tryBeside reserves room for a second VM, if the replica may have one and needs one.
@@ -63,7 +63,7 @@ func (p *planner) tryBeside(s *appspec.Spec, claims []crdt.Claim, c crdt.Claim, 
 		return false
 	case hasVolumes(s) || vm.HasVolumes: // they would share a disk
 		return false
-	case s.HasCopies() != p.isCopied(s, c.Slot) || s.HasCopies() && vm.Incarnation != Incarnation(s, s.Pack): // see release_copies.go
+	case s.HasCopies() != p.isCopied(s, c.Slot) || s.HasCopies() && vm.Incarnation != appspec.Incarnation(s, s.Pack): // see release_copies.go
 		return false
 	case s.Restores[c.Slot].ID != "":
 		return false
@@ -74,7 +74,7 @@ func (p *planner) tryBeside(s *appspec.Spec, claims []crdt.Claim, c crdt.Claim, 
 	case !p.World.peersAcceptNext(s, c):
 		return false
 	}
-	id, need := nextID(VMID(c.Instance, c.Slot)), place.Room(*s)
+	id, need := nextID(appspec.VMID(c.Instance, c.Slot)), place.Room(*s)
 	if vm.Next == nil {
 		both := *s
 		both.VCPU, both.MemoryBytes = need.CPUs+vm.Size.CPUs, place.Need(*s).Memory+vm.Size.Memory+vm.Borrowed

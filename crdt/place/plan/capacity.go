@@ -3,6 +3,7 @@ package plan
 import (
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/appspec"
+	"github.com/formthefog/formation/crdt/nodelabel"
 	"github.com/formthefog/formation/crdt/place"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/internal/codes"
@@ -44,7 +45,7 @@ func (w World) fitsAlone(s *appspec.Spec, node stmt.Key) bool {
 	if quota, bounded := w.quotaOf(s.Owner); bounded && exceededLimit(withResources(stmt.Quota{}, need), quota) != "" {
 		return false
 	}
-	return n == nil || shortfallReason(n, crdt.Resources{}, keptRoom(s)) == "" && (!hasLimits(*n) || exceededTerm(n, nil, s.Owner, need) == "")
+	return n == nil || shortfallReason(n, crdt.Resources{}, keptRoom(s)) == "" && (!nodelabel.HasLimits(*n) || exceededTerm(n, nil, s.Owner, need) == "")
 }
 
 // countReservations computes the resources that this node has reserved, by VM ID. It counts each
@@ -63,7 +64,7 @@ func (p *planner) countReservations() {
 	for i := range p.ownInstances() {
 		s := &p.World.Instances[i]
 		for _, slot := range p.memberOf[s.ID] {
-			id := VMID(s.ID, slot)
+			id := appspec.VMID(s.ID, slot)
 			if p.Copies[Slot{s.ID, slot}].HasCopy && slot < s.Replicas {
 				if _, hasVM := p.VMs[id]; !hasVM {
 					p.reserved[id] = crdt.Resources{Disk: place.Need(*s).Disk}
@@ -74,7 +75,7 @@ func (p *planner) countReservations() {
 			if c.Node != p.Self {
 				continue
 			}
-			id, need := VMID(c.Instance, c.Slot), keptRoom(s)
+			id, need := appspec.VMID(c.Instance, c.Slot), keptRoom(s)
 			vm, exists := p.VMs[id]
 			if isParked(c) || isRefused(c) && (!exists || vm.Phase == VMStopped) {
 				p.reserved[id] = crdt.Resources{Disk: max(vm.Size.Disk, need.Disk)}
@@ -128,7 +129,7 @@ func (p *planner) reserve(id string, need crdt.Resources) {
 // tryReserve reserves what the current spec of a claim needs, or explains why this node has no
 // room. It does not check resources that are reserved already.
 func (p *planner) tryReserve(s *appspec.Spec, c crdt.Claim) string {
-	return p.tryReserveAs(VMID(c.Instance, c.Slot), s)
+	return p.tryReserveAs(appspec.VMID(c.Instance, c.Slot), s)
 }
 
 func (p *planner) tryReserveAs(id string, s *appspec.Spec) string {
@@ -157,7 +158,7 @@ func (p *planner) tryReserveAs(id string, s *appspec.Spec) string {
 // refuseChange keeps a replica as it was before a change that exceeds the size limits, the owner's
 // quota or this node's capacity. It returns false if there is no replica to keep.
 func (p *planner) refuseChange(s *appspec.Spec, c crdt.Claim, why string) bool {
-	vm, exists := p.VMs[VMID(c.Instance, c.Slot)]
+	vm, exists := p.VMs[appspec.VMID(c.Instance, c.Slot)]
 	switch {
 	case !exists && c.Phase == crdt.ClaimFailed:
 		p.keepFailedClaim(c)
@@ -230,7 +231,7 @@ func noRoomReason(n *crdt.Node, used crdt.Resources, s *appspec.Spec) string {
 	if n.Full {
 		return "its budget of state has no room for another replica"
 	}
-	if IsShortOfMemory(n.Labels) {
+	if nodelabel.IsShortOfMemory(n.Labels) {
 		return "its host is short of memory"
 	}
 	return shortfallReason(n, used, place.Room(*s))

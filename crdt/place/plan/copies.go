@@ -49,7 +49,7 @@ type CopyStatus struct {
 type CopyWant struct {
 	Slot
 	Owner stmt.Key
-	Mode  string // crdt.Spec.Replicate; empty with Off
+	Mode  string // appspec.Spec.Replicate; empty with Off
 	Off   bool   // the holder should drop its standbys, and end the copying
 	Hold  bool   // stay the holder, or try a takeover
 	Found bool   // begin the first record, with the disks as they are
@@ -271,7 +271,7 @@ func (r *slotRole) nextGeneration() uint64 {
 // endsCopying reports whether a holder that is no longer a member goes on with the disks that it has.
 // Either the owner has turned copies off, or this node has lost its record and no other has the data.
 func (p *planner) endsCopying(r *slotRole) bool {
-	_, hasVM := p.VMs[VMID(r.Instance, r.Slot.Slot)]
+	_, hasVM := p.VMs[appspec.VMID(r.Instance, r.Slot.Slot)]
 	_, restores := r.spec.Restores[r.Slot.Slot]
 	switch {
 	case r.isMember():
@@ -347,7 +347,7 @@ func (p *planner) publishPart(slot Slot, owner stmt.Key, part *crdt.Copy) {
 // mayFound reports whether the disks of a claim on a slot without copies may become the first copy
 // now. No VM must write to them without a log.
 func (p *planner) mayFound(s *appspec.Spec, c *crdt.Claim) bool {
-	id := VMID(c.Instance, c.Slot)
+	id := appspec.VMID(c.Instance, c.Slot)
 	at := slices.IndexFunc(p.out.VMs, func(v VM) bool { return v.ID == id })
 	if !s.HasCopies() || at < 0 {
 		return false
@@ -383,7 +383,7 @@ func (p *planner) planOrphanParts(live func(id string) bool) {
 		for _, number := range p.memberOf[id] {
 			slot := Slot{id, number}
 			switch st := p.Copies[slot]; {
-			case p.World.VMDeleted(VMID(id, number), st.Owner):
+			case p.World.VMDeleted(appspec.VMID(id, number), st.Owner):
 				p.out.Copies = append(p.out.Copies, CopyWant{Slot: slot, Owner: st.Owner, Deleted: true})
 			case !slices.ContainsFunc(p.out.Claims, func(c crdt.Claim) bool { return c.Instance == id && c.Slot == number }):
 				p.publishPart(slot, st.Owner, partOfStatus(st))

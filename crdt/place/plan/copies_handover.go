@@ -7,6 +7,7 @@ import (
 
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/appspec"
+	"github.com/formthefog/formation/crdt/nodelabel"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/internal/codes"
 )
@@ -67,7 +68,7 @@ func (p *planner) planHandover(r *slotRole, c *crdt.Claim) handover {
 		return handover{}
 	}
 	mustLeave := ordered || failed || p.self.Draining || p.leavesWithHost(s) || p.World.isExcluded(s, p.self)
-	if !mustLeave && p.Sheds != VMID(s.ID, c.Slot) {
+	if !mustLeave && p.Sheds != appspec.VMID(s.ID, c.Slot) {
 		return handover{}
 	}
 	if r.before.Handover == 0 && !failed && !p.leavesWithHost(s) && p.awaitsTrial(s, *c) {
@@ -189,9 +190,9 @@ func (p *planner) targetRefusal(s *appspec.Spec, d copiedSlot, k stmt.Key) strin
 		return "runs an older version of formd"
 	case n.Draining:
 		return "is draining"
-	case n.Labels[LeavingLabel] == LeavingNow:
+	case n.Labels[nodelabel.Leaving] == nodelabel.LeavingNow:
 		return "is shutting down"
-	case IsShortOfMemory(n.Labels):
+	case nodelabel.IsShortOfMemory(n.Labels):
 		return "is short of memory"
 	case d.partOf(k).FailedAt >= max(s.Generation, 1):
 		return "has failed to run it"
@@ -208,7 +209,7 @@ func (p *planner) nextHandoverStep(r *slotRole, target stmt.Key, ordered bool) (
 	}
 	if r.before.Handover != 0 && targetOf(r.before) == target {
 		r.part.Restarts = r.before.Restarts
-		vm, exists := p.VMs[VMID(r.Instance, r.Slot.Slot)]
+		vm, exists := p.VMs[appspec.VMID(r.Instance, r.Slot.Slot)]
 		if (!exists || vm.Phase == VMStopped) && p.hasLasted(CopyTimer{r.Slot, timerReleased, target}, handoverLimit) {
 			return 0, fmt.Sprintf("%s did not take over within %s%s", name, FormatDuration(handoverLimit), withSeparator(": ", r.data.partOf(target).Waits))
 		}
@@ -242,12 +243,6 @@ func (p *planner) nextHandoverStep(r *slotRole, target stmt.Key, ordered bool) (
 
 // A node whose host is about to shut down hands its running copied replicas over, as in a drain. Its
 // other replicas stay, because they start again with their disks after a reboot.
-
-// LeavingLabel is set to LeavingNow by such a node, and is absent otherwise. No replica moves there.
-const (
-	LeavingLabel = "formd.leaving"
-	LeavingNow   = "now"
-)
 
 // leavesWithHost reports whether a copied replica moves because this node's host shuts down.
 func (p *planner) leavesWithHost(s *appspec.Spec) bool {

@@ -10,6 +10,7 @@ import (
 
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/appspec"
+	"github.com/formthefog/formation/crdt/nodelabel"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/internal/codes"
 )
@@ -52,13 +53,13 @@ func newCopySwarm(t *testing.T, nodes int) *copySwarm {
 		Policy:   appspec.Policy{Name: "db", Replicas: 1, Replicate: appspec.ReplicateSync},
 		Settings: appspec.Settings{Pack: "A", VCPU: 1, MemoryBytes: 1 << 30, DiskBytes: 10 << 30},
 		Orders:   appspec.Orders{Phase: appspec.PhaseRunning},
-		Labels:   map[string]string{CopiesLabel: CopiesKept},
+		Labels:   map[string]string{nodelabel.Copies: nodelabel.CopiesKept},
 	}
 	for salt := 0; ; salt++ {
 		c.nodes = nil
 		for id := 1; id <= nodes; id++ {
 			key := stmt.Key{byte(id), byte(salt), byte(salt >> 8)}
-			c.nodes = append(c.nodes, crdt.Node{Key: key, Total: crdt.Resources{CPUs: 4, Memory: 4 << 30, Disk: 100 << 30}, Labels: map[string]string{CopiesLabel: CopiesKept, DisksLabel: DisksKept}})
+			c.nodes = append(c.nodes, crdt.Node{Key: key, Total: crdt.Resources{CPUs: 4, Memory: 4 << 30, Disk: 100 << 30}, Labels: map[string]string{nodelabel.Copies: nodelabel.CopiesKept, nodelabel.Disks: nodelabel.DisksKept}})
 			c.hosts[id] = &copyHost{copies: map[Slot]CopyStatus{}, vms: map[string]VMStatus{}, packs: map[string]PackStatus{}}
 		}
 		if w := c.world(); slices.IsSorted(slices.Collect(w.rankedNodes(&c.spec, w.isAvailable))) {
@@ -188,7 +189,7 @@ func (c *copySwarm) pass(d time.Duration) {
 func (c *copySwarm) step(self stmt.Key, h *copyHost) (changed bool) {
 	c.t.Helper()
 	in := Input{Now: c.now, Self: self, World: c.world(), VMs: maps.Clone(h.vms), Packs: h.packs, Secrets: h.secrets, Copies: h.copies, Timers: h.out.Timers}
-	in.Leaving = c.node(int(self[0])).Labels[LeavingLabel] == LeavingNow
+	in.Leaving = c.node(int(self[0])).Labels[nodelabel.Leaving] == nodelabel.LeavingNow
 	if !in.World.MayRun(&c.spec, self) { // as WorldOf does
 		in.World.Claims["db"] = append(in.World.Claims["db"], h.out.Claims...)
 	}
@@ -232,7 +233,7 @@ func (c *copySwarm) step(self stmt.Key, h *copyHost) (changed bool) {
 	}
 	for _, want := range out.Copies {
 		if st, isMember := h.copies[want.Slot]; isMember {
-			st.Released = !want.HandTo.IsZero() && h.vms[VMID("db", want.Slot.Slot)].Phase != VMRunning
+			st.Released = !want.HandTo.IsZero() && h.vms[appspec.VMID("db", want.Slot.Slot)].Phase != VMRunning
 			h.copies[want.Slot] = st
 		}
 	}

@@ -35,7 +35,7 @@ func (p *planner) planHolder(r *slotRole, kept bool) bool {
 		c.Phase = crdt.ClaimLaunching
 	}
 	r.want.Hold, r.want.Override = true, p.orderOfHolder(r, c)
-	_, hasVM := p.VMs[VMID(c.Instance, c.Slot)]
+	_, hasVM := p.VMs[appspec.VMID(c.Instance, c.Slot)]
 	r.part.Parked = (!hasVM || r.before.Parked) && !kept && !p.runsOtherSlot(r) && place.OutOfBounds(*s) == "" && !over.change && p.tryReserve(s, c) != ""
 	h := p.planHandover(r, &c)
 	p.chooseMembers(r, h.target)
@@ -70,7 +70,7 @@ func (p *planner) reserveRoom(r *slotRole) {
 // planHolderVM plans the holder's VM, and adds its claim. The holder never drops its claim for lack of
 // room, because no other node may take over until it hands the slot on.
 func (p *planner) planHolderVM(r *slotRole, c crdt.Claim, h handover, kept bool) bool {
-	s, id := r.spec, VMID(c.Instance, c.Slot)
+	s, id := r.spec, appspec.VMID(c.Instance, c.Slot)
 	vm, exists := p.VMs[id]
 	first, firstVM, refusal := len(p.out.Claims), len(p.out.VMs), place.OutOfBounds(*s)
 	if over := p.excessOf(s, c.Slot); over.change {

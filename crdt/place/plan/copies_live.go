@@ -33,7 +33,7 @@ const (
 // firstHandoverStep returns the step with which a holder begins to hand over to a prepared target.
 func (p *planner) firstHandoverStep(r *slotRole, ordered bool) crdt.Handover {
 	s := r.spec
-	vm, exists := p.VMs[VMID(r.Instance, r.Slot.Slot)]
+	vm, exists := p.VMs[appspec.VMID(r.Instance, r.Slot.Slot)]
 	failedAt, hasFailed := p.out.Timers.Copies[CopyTimer{Slot: r.Slot, Kind: timerLiveFailed}]
 	switch {
 	case !r.status.MovesLive || !exists || vm.Phase == VMStopped || s.Phase == appspec.PhaseStopped:
@@ -89,7 +89,7 @@ func (p *planner) isSwitching(r *slotRole, h handover) bool {
 // planArrival defines the VM of a standby that receives its memory, or that has resumed it and waits for
 // the voters. The VM does not boot, because only a takeover gives it the disks.
 func (p *planner) planArrival(r *slotRole) {
-	id := VMID(r.Instance, r.Slot.Slot)
+	id := appspec.VMID(r.Instance, r.Slot.Slot)
 	if _, exists := p.VMs[id]; !exists && !r.want.Hold {
 		p.reserveRoom(r)
 	}
@@ -99,7 +99,7 @@ func (p *planner) planArrival(r *slotRole) {
 
 // usageWithout returns this node's usage without the processors and memory of a slot's own VM.
 func (p *planner) usageWithout(slot Slot) crdt.Resources {
-	used, own := p.ownUsage, p.reserved[VMID(slot.Instance, slot.Slot)]
+	used, own := p.ownUsage, p.reserved[appspec.VMID(slot.Instance, slot.Slot)]
 	used.CPUs, used.Memory = used.CPUs-own.CPUs, used.Memory-own.Memory
 	return used
 }
@@ -109,7 +109,7 @@ func (p *planner) usageWithout(slot Slot) crdt.Resources {
 func (p *planner) describeHandover(r *slotRole, d *Decision, c *crdt.Claim) {
 	from := r.data.partOf(d.Other)
 	restarts := cmp.Or(from.Restarts, r.before.Restarts)
-	switch _, hasVM := p.VMs[VMID(r.Instance, r.Slot.Slot)]; {
+	switch _, hasVM := p.VMs[appspec.VMID(r.Instance, r.Slot.Slot)]; {
 	case r.before.Prepared != 0 && hasVM && restarts == "":
 		d.Silent, d.Reason = 0, "that node has moved it here with its memory"
 	case from.Handover != 0 || restarts != "":

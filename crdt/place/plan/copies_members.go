@@ -7,6 +7,7 @@ import (
 
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/appspec"
+	"github.com/formthefog/formation/crdt/nodelabel"
 	"github.com/formthefog/formation/crdt/place"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/internal/lists"
@@ -70,7 +71,7 @@ func (p *planner) chooseStandbys(r *slotRole, n int, target stmt.Key) []stmt.Key
 
 // mayKeepData reports whether n runs VMs at all, and only its size or its processor could keep it from running s.
 func (w World) mayKeepData(s *appspec.Spec, n *crdt.Node) bool {
-	return n.Total.Memory > 0 && Welcomes(n.Labels, s) && !w.isDataExcluded(s, n)
+	return n.Total.Memory > 0 && nodelabel.Welcomes(n.Labels, s) && !w.isDataExcluded(s, n)
 }
 
 // presentMembers returns the other nodes that have a role, those that were wanted for it first. listed
@@ -89,7 +90,9 @@ func (r *slotRole) presentMembers(self stmt.Key, role crdt.CopyRoles, listed []s
 	return lists.Filter(lists.Unique(all), func(k stmt.Key) bool { return k != self })
 }
 
-func keepsCopies(n *crdt.Node) bool { return n != nil && n.Labels[CopiesLabel] == CopiesKept }
+func keepsCopies(n *crdt.Node) bool {
+	return n != nil && n.Labels[nodelabel.Copies] == nodelabel.CopiesKept
+}
 
 // isExcluded reports whether s may not run on n, however large n were.
 func (w World) isExcluded(s *appspec.Spec, n *crdt.Node) bool {
@@ -111,7 +114,7 @@ func (w World) isDataExcluded(s *appspec.Spec, n *crdt.Node) bool {
 // mayGetCopy reports whether a node could become a new standby now.
 func (p *planner) mayGetCopy(s *appspec.Spec, n *crdt.Node) bool {
 	need := crdt.Resources{Disk: place.Need(*s).Disk}
-	return keepsCopies(n) && p.World.isAvailable(n) && !n.Full && !Unwritable(n.Labels) && p.usedBy(n.Key).Disk+need.Disk <= n.Total.Disk && p.World.limitReason(n, s, need) == ""
+	return keepsCopies(n) && p.World.isAvailable(n) && !n.Full && !nodelabel.Unwritable(n.Labels) && p.usedBy(n.Key).Disk+need.Disk <= n.Total.Disk && p.World.limitReason(n, s, need) == ""
 }
 
 func (p *planner) isLongAway(k stmt.Key) bool {
@@ -170,7 +173,7 @@ func (p *planner) chooseVoters(r *slotRole, standbys []stmt.Key) []stmt.Key {
 		if len(voters) == n || !keepsCopies(node) || slices.Contains(voters, node.Key) || !p.World.isNamed(r.spec, node) {
 			return
 		}
-		if slices.Contains(present, node.Key) && !p.isLongAway(node.Key) || !p.World.isDead(node.Key) && !node.Full && !Unwritable(node.Labels) {
+		if slices.Contains(present, node.Key) && !p.isLongAway(node.Key) || !p.World.isDead(node.Key) && !node.Full && !nodelabel.Unwritable(node.Labels) {
 			voters = append(voters, node.Key)
 		}
 	}

@@ -6,6 +6,7 @@ import (
 
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/appspec"
+	"github.com/formthefog/formation/crdt/nodelabel"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/internal/codes"
 )
@@ -45,7 +46,7 @@ func TestSwitchedOffServerIsHandedOverAsItIs(t *testing.T) {
 	c.start(2, 3)
 	c.orderMove("m1", c.key(2))
 	c.pass(0)
-	h, id := c.hosts[1], VMID("db", 0)
+	h, id := c.hosts[1], appspec.VMID("db", 0)
 	vm := h.vms[id]
 	vm.Why.Code = codes.SwitchedOff
 	h.vms[id] = vm
@@ -169,7 +170,7 @@ func TestHostThatShutsDownHandsRunningReplicasOver(t *testing.T) {
 				c.change(func(s *appspec.Spec) { s.Phase = appspec.PhaseStopped })
 			}
 			for _, id := range tt.leaving {
-				c.node(id).Labels[LeavingLabel] = LeavingNow
+				c.node(id).Labels[nodelabel.Leaving] = nodelabel.LeavingNow
 			}
 			c.pass(0)
 			out := c.hosts[1].out
@@ -219,7 +220,7 @@ func TestMoveWithoutCopies(t *testing.T) {
 		{"to its own node", func(c *copySwarm) { c.orderMove("m1", c.key(1)) }, "n1: running", "done"},
 		{"to a dead node", func(c *copySwarm) { c.kill(3) }, "n1: running", "failed: n3 does not answer"},
 		{"with volumes", func(c *copySwarm) {
-			c.node(1).Labels[VolumesLabel], c.spec.Labels[VolumesLabel] = VolumesKept, VolumesKept
+			c.node(1).Labels[nodelabel.Volumes], c.spec.Labels[nodelabel.Volumes] = nodelabel.VolumesKept, nodelabel.VolumesKept
 		}, "n1: running", "failed: its volumes have no copies"},
 		{"to a node where it fails", func(c *copySwarm) { c.hosts[3].packs["A"] = PackStatus{State: Failed, Attempts: fetchAttempts} },
 			"n1: running", "failed: it did not become ready on n3"},

@@ -65,7 +65,7 @@ func (p *planner) orderOfHolder(r *slotRole, c crdt.Claim) appspec.Takeover {
 	// A new era ends this timer, and so the order.
 	lacked := CopyTimer{Slot: r.Slot, Kind: timerLackedData + strconv.Itoa(int(copyrules.Epoch(r.data.epoch).Era()))}
 	_, hasLacked := p.Timers.Copies[lacked]
-	switch phase := p.VMs[VMID(c.Instance, c.Slot)].Phase; {
+	switch phase := p.VMs[appspec.VMID(c.Instance, c.Slot)].Phase; {
 	case isKnownToLackData(c):
 		p.copyTimer(lacked)
 	case !hasLacked:

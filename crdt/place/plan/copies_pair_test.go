@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/formthefog/formation/crdt/appspec"
+	"github.com/formthefog/formation/crdt/nodelabel"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/internal/codes"
 )
@@ -49,7 +50,7 @@ func TestSurvivorOfTwoTakesOverOnlyAReplicaWithoutData(t *testing.T) {
 		"start-up": {written: codes.WrittenAtStartUp, era: 1},
 		"data":     {written: codes.WrittenData},
 		"unknown":  {},
-		"volumes":  {written: codes.WrittenNothing, change: func(s *appspec.Spec) { s.Labels[VolumesLabel] = VolumesKept }},
+		"volumes":  {written: codes.WrittenNothing, change: func(s *appspec.Spec) { s.Labels[nodelabel.Volumes] = nodelabel.VolumesKept }},
 		"strict":   {written: codes.WrittenNothing, change: func(s *appspec.Spec) { s.Replicate = appspec.ReplicateStrict }},
 		"stopped":  {written: codes.WrittenNothing, change: func(s *appspec.Spec) { s.Phase = appspec.PhaseStopped }},
 		"restored": {written: codes.WrittenNothing, change: func(s *appspec.Spec) { s.Restores = map[int]appspec.Restore{0: {ID: "r"}} }},
@@ -57,7 +58,7 @@ func TestSurvivorOfTwoTakesOverOnlyAReplicaWithoutData(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			c := newPair(t, k.written)
 			for i := range c.nodes {
-				maps.Copy(c.nodes[i].Labels, map[string]string{VolumesLabel: VolumesKept})
+				maps.Copy(c.nodes[i].Labels, map[string]string{nodelabel.Volumes: nodelabel.VolumesKept})
 			}
 			if k.change != nil {
 				c.change(k.change)

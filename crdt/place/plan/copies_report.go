@@ -10,6 +10,7 @@ import (
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/copyrules"
+	"github.com/formthefog/formation/crdt/nodelabel"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/internal/codes"
 	"github.com/formthefog/formation/internal/lists"
@@ -309,7 +310,7 @@ func (w World) waitingText(r ReplicaCopies, d copiedSlot) string {
 			waiter = c
 		}
 	}
-	return fmt.Sprintf("waits on %s, which reports: %s", w.nodeName(waiter.Node), printable(waiter.Copy.Waits, maxWaitsText))
+	return fmt.Sprintf("waits on %s, which reports: %s", w.nodeName(waiter.Node), nodelabel.ClipText(waiter.Copy.Waits, maxWaitsText))
 }
 
 // whyNoTakeover explains why takeoverTurns is empty.
@@ -327,7 +328,7 @@ func (w World) whyNoTakeover(s *appspec.Spec, d copiedSlot) string {
 	return "no standby can run it: " + strings.Join(why, "; ")
 }
 
-// MoveState is the progress of an owner's crdt.Move.
+// MoveState is the progress of an owner's appspec.Move.
 type MoveState string
 
 // The states of a move.

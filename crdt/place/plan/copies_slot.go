@@ -11,13 +11,6 @@ import (
 	"github.com/formthefog/formation/internal/lists"
 )
 
-// Nodes that can keep copies of a replica's disks set CopiesLabel to CopiesKept. A spec with copies
-// requires the label, because an older node would start the replica without its data.
-const (
-	CopiesLabel = "formd.copies"
-	CopiesKept  = "kept"
-)
-
 // copiedSlot is what the nodes publish about the data of one slot. The zero value means that the
 // slot has no copies.
 type copiedSlot struct {

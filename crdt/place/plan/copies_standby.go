@@ -51,7 +51,7 @@ func (p *planner) planStandby(r *slotRole, kept bool) bool {
 	if r.want.Hold {
 		p.reserveRoom(r)
 	}
-	_, hasVM := p.VMs[VMID(s.ID, r.Slot.Slot)]
+	_, hasVM := p.VMs[appspec.VMID(s.ID, r.Slot.Slot)]
 	arrives := !r.want.MoveFrom.IsZero() || hasVM && r.status.Holds && r.status.Holder != p.Self
 	if arrives {
 		p.planArrival(r)
@@ -157,7 +157,7 @@ func AdmitCopy(in Input, slot Slot, from stmt.Key, withCopy bool) (owner stmt.Ke
 // MostCopyBytes returns how large this node's operator lets its copy of a slot become. Of in, the same fields count
 // as for AdmitCopy.
 func MostCopyBytes(in Input, slot Slot) uint64 {
-	p, id := newPlanner(in), VMID(slot.Instance, slot.Slot)
+	p, id := newPlanner(in), appspec.VMID(slot.Instance, slot.Slot)
 	s := in.World.findSpec(slot.Instance)
 	if s == nil || p.self == nil || p.limitReason(p.self, s, crdt.Resources{Disk: place.Need(*s).Disk}, id) != "" {
 		return 0
@@ -184,13 +184,13 @@ func (p *planner) checkNewCopy(s *appspec.Spec, slot int, from stmt.Key) error {
 		return errors.New("it does not accept this owner's instances")
 	case p.World.ineligibleReason(p.self, s) != "" && !p.World.mayKeepData(s, p.self):
 		return errors.New("it may not run the instance: " + p.World.ineligibleReason(p.self, s))
-	case p.ownUsage.Disk-min(p.reserved[VMID(s.ID, slot)].Disk, p.ownUsage.Disk)+place.Need(*s).Disk > p.self.Total.Disk:
+	case p.ownUsage.Disk-min(p.reserved[appspec.VMID(s.ID, slot)].Disk, p.ownUsage.Disk)+place.Need(*s).Disk > p.self.Total.Disk:
 		return errors.New("its disk is taken")
 	// A new copy comes before the one that it replaces goes, and before a move.
 	case allowed < s.WantedCopies()-1 && (standbys > allowed || allowed == 0 && targetOf(d.partOf(from)) != p.Self):
 		return errors.New("the copy would be over its owner's quota")
 	}
-	if why := p.limitReason(p.self, s, crdt.Resources{Disk: place.Need(*s).Disk}, VMID(s.ID, slot)); why != "" {
+	if why := p.limitReason(p.self, s, crdt.Resources{Disk: place.Need(*s).Disk}, appspec.VMID(s.ID, slot)); why != "" {
 		return errors.New(why)
 	}
 	return nil

@@ -8,6 +8,7 @@ import (
 
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/appspec"
+	"github.com/formthefog/formation/crdt/nodelabel"
 	"github.com/formthefog/formation/crdt/place"
 	"github.com/formthefog/formation/crdt/stmt"
 )
@@ -313,7 +314,9 @@ func TestReportOfCopies(t *testing.T) {
 			"0 of 2 standbys in step; the death of n1 would lose any writes since 1970-01-01T00:01:40Z"},
 		{"one standby has the pack", []int{2, 3}, func(c *copySwarm) { c.node(1).Holds, c.node(3).Holds = []string{"A"}, []string{"A"} }, true,
 			"2 of 2 standbys in step; the death of n1 would lose nothing but unsynced writes of the last minute"},
-		{"the standbys are small", []int{2, 3}, func(c *copySwarm) { c.node(2).Total.Memory, c.node(3).Labels[WritesLabel] = 1, WritesNothing }, false,
+		{"the standbys are small", []int{2, 3}, func(c *copySwarm) {
+			c.node(2).Total.Memory, c.node(3).Labels[nodelabel.Writes] = 1, nodelabel.WritesNothing
+		}, false,
 			"1 of 2 standbys in step; the death of n1 would lose nothing but unsynced writes of the last minute, but no standby can run it: n2 may not run it: too small: 0 MiB of memory, needs 1024; n3 cannot write to its disk"},
 	} {
 		c := newCopySwarm(t, 3)

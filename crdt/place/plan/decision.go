@@ -9,6 +9,7 @@ import (
 
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/appspec"
+	"github.com/formthefog/formation/crdt/nodelabel"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/internal/codes"
 )
@@ -132,8 +133,8 @@ func (p *planner) vacancyDecision(s *appspec.Spec, claims []crdt.Claim, slot int
 			d.Reason = "it failed there: " + cmp.Or(c.Reason, "no reason is known")
 		case isStoppedByMinority(s, c):
 			d.Reason = "it is stopped there: " + c.Reason
-		case n != nil && Unwritable(n.Labels):
-			d.Reason = "that node " + DescribeUnwritable(n.Labels)
+		case n != nil && nodelabel.Unwritable(n.Labels):
+			d.Reason = "that node " + nodelabel.DescribeUnwritable(n.Labels)
 		case n != nil && n.Draining:
 			d.Reason = "that node is draining"
 		default:

@@ -4,6 +4,7 @@ import (
 	"slices"
 
 	"github.com/formthefog/formation/crdt/appspec"
+	"github.com/formthefog/formation/crdt/nodelabel"
 	"github.com/formthefog/formation/crdt/stmt"
 )
 
@@ -38,7 +39,7 @@ func (w World) Electorates() []VoterHealth {
 				e.Gone = append(e.Gone, k)
 			case w.isDead(k):
 				e.Dead = append(e.Dead, k)
-			case s.Partition == appspec.PartitionFence && Unwritable(n.Labels):
+			case s.Partition == appspec.PartitionFence && nodelabel.Unwritable(n.Labels):
 				e.Full = append(e.Full, k)
 			}
 		}

@@ -29,7 +29,7 @@
 //	own_claim.go        the replica is scaled down, forbidden or surplus
 //	orphan.go           the instance no longer exists
 //	partition.go        the node is on the smaller side of a partition
-//	fence.go            PARTITION fence: the replica needs a lease to run; see also lease_*.go
+//	lease.go            PARTITION fence: the replica needs a lease to run; see also crdt/lease/leasing
 //	hosts.go            the owner names other hosts, a vouch ends, or the operator refuses the replica
 //	terms.go            the operator's limits leave no room
 //	quota.go            the owner is over its quota, or a release would be

@@ -5,12 +5,13 @@ import (
 	"testing"
 	"time"
 
+	"github.com/formthefog/formation/crdt/nodelabel"
 	"github.com/formthefog/formation/crdt/stmt"
 )
 
 func TestExplainRanksNoNodeThatItExcludes(t *testing.T) {
 	c := newCluster(3)
-	c.node(1).setTerms(Terms{PerOwner: stmt.Quota{Memory: 1 << 20}})
+	c.node(1).setTerms(nodelabel.Terms{PerOwner: stmt.Quota{Memory: 1 << 20}})
 	c.node(2).reg.Total.Memory = 1 << 20
 	c.ship("web", 2, "p")
 	c.run(time.Minute)

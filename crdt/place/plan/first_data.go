@@ -16,8 +16,8 @@ func hasOnlyItsDisk(s *appspec.Spec) bool { return !KeepsData(s.Labels, s.Env) &
 // takeBackForFirstData raises the generation of c above the holder's, if only the VM of c has data. It reports whether it
 // did. Data that is merely assumed does not count, or a guest that never gives a last word could never move.
 func (p *planner) takeBackForFirstData(s *appspec.Spec, c *crdt.Claim, holder crdt.Claim) bool {
-	vm := p.VMs[VMID(c.Instance, c.Slot)]
-	hasData := vm.Written == codes.WrittenData && !vm.IsWrittenAssumed && vm.Incarnation == Incarnation(s, s.Pack)
+	vm := p.VMs[appspec.VMID(c.Instance, c.Slot)]
+	hasData := vm.Written == codes.WrittenData && !vm.IsWrittenAssumed && vm.Incarnation == appspec.Incarnation(s, s.Pack)
 	isHolderEmpty := isKnownToLackData(holder) || holder.Written == "" && !holder.Ready
 	if !hasOnlyItsDisk(s) || !hasData || !isHolderEmpty || c.Generation < s.RestoreFloor(c.Slot) || holder.Generation >= crdt.MaxGeneration-1 {
 		return false
@@ -36,7 +36,7 @@ func (p *planner) takeBackForFirstData(s *appspec.Spec, c *crdt.Claim, holder cr
 
 // awaitLastWord stops the VM of a claim that was just released, and keeps its disk in place until it has stopped.
 func (p *planner) awaitLastWord(s *appspec.Spec, c crdt.Claim) {
-	vm := p.VMs[VMID(c.Instance, c.Slot)]
+	vm := p.VMs[appspec.VMID(c.Instance, c.Slot)]
 	if hasOnlyItsDisk(s) && vm.Written != "" && vm.Written != codes.WrittenData && vm.Phase != VMStopped && vm.Phase != VMFailed {
 		p.keep[c.Pack] = true
 		p.out.VMs = append(p.out.VMs, unchangedVM(c, vm, false))

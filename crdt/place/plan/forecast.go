@@ -8,6 +8,7 @@ import (
 
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/appspec"
+	"github.com/formthefog/formation/crdt/nodelabel"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/internal/codes"
 )
@@ -104,7 +105,7 @@ func (w World) ForecastDeath(node stmt.Key) Forecast {
 	after := w.withDead(node)
 	f := Forecast{Replicas: []ReplicaForecast{}, Copies: []CopyForecast{}, RootKeyNodes: after.findRootKeyNodes()}
 	if n := w.nodeRecord(node); n != nil {
-		f.HasRootKey = n.Labels[RootKeyLabel] == RootKeyKept
+		f.HasRootKey = n.Labels[nodelabel.RootKey] == nodelabel.RootKeyKept
 	}
 	var displaced []displacement
 	for i := range w.Instances {
@@ -268,17 +269,11 @@ func (w World) forecastVoters(dead stmt.Key) []VoterForecast {
 	return out
 }
 
-// A node that has the network's root key sets RootKeyLabel to RootKeyKept. Nothing proves it, so only forecasts read it.
-const (
-	RootKeyLabel = "formd.root-key"
-	RootKeyKept  = "kept"
-)
-
 // findRootKeyNodes returns the nodes that answer, and report that they have the root key.
 func (w World) findRootKeyNodes() []stmt.Key {
 	out := []stmt.Key{}
 	for i := range w.Nodes {
-		if n := &w.Nodes[i]; n.Labels[RootKeyLabel] == RootKeyKept && !w.isDead(n.Key) {
+		if n := &w.Nodes[i]; n.Labels[nodelabel.RootKey] == nodelabel.RootKeyKept && !w.isDead(n.Key) {
 			out = append(out, n.Key)
 		}
 	}

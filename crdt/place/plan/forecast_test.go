@@ -10,6 +10,7 @@ import (
 
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/appspec"
+	"github.com/formthefog/formation/crdt/nodelabel"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/internal/testing/testtier"
 )
@@ -63,7 +64,7 @@ func drawCrowdedCluster(t *rapid.T) *cluster {
 	c := newCluster(rapid.IntRange(3, 5).Draw(t, "nodes"))
 	c.hysteresis, c.tick = -1, time.Second
 	for _, n := range c.nodes {
-		n.reg.Total.Memory, n.reg.Labels[VolumesLabel] = uint64(rapid.IntRange(2, 5).Draw(t, "memory"))<<30, VolumesKept
+		n.reg.Total.Memory, n.reg.Labels[nodelabel.Volumes] = uint64(rapid.IntRange(2, 5).Draw(t, "memory"))<<30, nodelabel.VolumesKept
 	}
 	for i := range rapid.IntRange(5, 10).Draw(t, "apps") {
 		id := fmt.Sprint("app", i)
@@ -72,7 +73,7 @@ func drawCrowdedCluster(t *rapid.T) *cluster {
 			s.MemoryBytes = uint64(rapid.IntRange(1, 3).Draw(t, "size")) << 29
 			switch rapid.IntRange(0, 7).Draw(t, "kind") {
 			case 3:
-				s.Labels = map[string]string{VolumesLabel: VolumesKept}
+				s.Labels = map[string]string{nodelabel.Volumes: nodelabel.VolumesKept}
 			case 4:
 				s.Operators = []stmt.Key{{2}, {3}}
 			case 5:

@@ -10,6 +10,7 @@ import (
 
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/appspec"
+	"github.com/formthefog/formation/crdt/nodelabel"
 	"github.com/formthefog/formation/crdt/place"
 	"github.com/formthefog/formation/crdt/stmt"
 )
@@ -97,7 +98,7 @@ func (c *cluster) add(id int) *simNode {
 		seen: map[stmt.Key]map[Slot]crdt.Claim{}, heard: map[stmt.Key]time.Duration{},
 		vms: map[string]*simVM{}, packs: map[string]time.Duration{}, volumes: map[string]bool{},
 	}
-	n.reg = crdt.Node{Key: n.key, Labels: map[string]string{DisksLabel: DisksKept}, Total: crdt.Resources{CPUs: 4, Memory: 4 << 30, Disk: 100 << 30}}
+	n.reg = crdt.Node{Key: n.key, Labels: map[string]string{nodelabel.Disks: nodelabel.DisksKept}, Total: crdt.Resources{CPUs: 4, Memory: 4 << 30, Disk: 100 << 30}}
 	c.nodes = append(c.nodes, n)
 	return n
 }

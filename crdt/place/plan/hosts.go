@@ -7,6 +7,7 @@ import (
 
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/appspec"
+	"github.com/formthefog/formation/crdt/nodelabel"
 	"github.com/formthefog/formation/crdt/place"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/internal/codes"
@@ -18,13 +19,6 @@ import (
 //   - The owner names other hosts, and lists the node as leaving. It hands over as in a drain.
 //   - A key withdraws its vouch. The node's claim ends at once for all others, and is then stranded.
 //   - The node's operator refuses the instance; see terms.go. The node stops the VM at once.
-
-// Nodes that know vouches, and serve private packs only to an instance's hosts, set HostsLabel to
-// HostsNamed. A spec that names hosts requires the label.
-const (
-	HostsLabel = appspec.HostsLabel
-	HostsNamed = appspec.HostsNamed
-)
 
 const (
 	reasonNotNamed = "is not one of the instance's hosts"
@@ -62,7 +56,7 @@ func believedCandidate(s *appspec.Spec, n *crdt.Node) place.Candidate {
 func (w World) mayAttract(s *appspec.Spec, to, from *crdt.Node) bool {
 	a, b := place.Weight(to.Total), place.Weight(from.Total)
 	switch {
-	case from.Labels[HostsLabel] != HostsNamed && to.Labels[HostsLabel] == HostsNamed && a != b:
+	case from.Labels[nodelabel.Hosts] != nodelabel.HostsNamed && to.Labels[nodelabel.Hosts] == nodelabel.HostsNamed && a != b:
 		return false
 	case !believedCandidate(s, to).Unvouched:
 		return true
@@ -128,7 +122,7 @@ func isRefused(c crdt.Claim) bool {
 // planProhibited stops a replica without copies that this node must not run. The node keeps the claim
 // while it has data and no other node has the slot, so that the owner can still back the data up.
 func (p *planner) planProhibited(s *appspec.Spec, claims []crdt.Claim, c crdt.Claim, why cause) bool {
-	vm, exists := p.VMs[VMID(c.Instance, c.Slot)]
+	vm, exists := p.VMs[appspec.VMID(c.Instance, c.Slot)]
 	holders := p.World.slotHolders(s, claims, c.Slot)
 	if !exists || !vm.hasLocalData() || c.Slot >= s.Replicas || c.Phase == crdt.ClaimDraining || len(holders) > 0 && holders[0].Node != p.Self {
 		p.releaseClaim(c, why.code, why.text)

@@ -13,6 +13,7 @@ import (
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/authors"
+	"github.com/formthefog/formation/crdt/nodelabel"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/internal/codes"
 	"github.com/formthefog/formation/internal/testing/testtier"
@@ -33,11 +34,11 @@ func (c *cluster) wantServing(t *testing.T, id string, want ...int) {
 }
 
 // setTerms publishes an operator's terms, and makes the node follow them.
-func (n *simNode) setTerms(terms Terms) {
-	maps.DeleteFunc(n.reg.Labels, func(k, _ string) bool { return strings.HasPrefix(k, refusesLabel) })
+func (n *simNode) setTerms(terms nodelabel.Terms) {
+	maps.DeleteFunc(n.reg.Labels, func(k, _ string) bool { return strings.HasPrefix(k, "formd.refuses") })
 	n.reg.Labels = maps.Clone(n.reg.Labels)
 	maps.Copy(n.reg.Labels, terms.Labels())
-	n.refuses = func(s *appspec.Spec) (string, bool) { return RefusalIn(n.reg.Labels, s) }
+	n.refuses = func(s *appspec.Spec) (string, bool) { return nodelabel.RefusalIn(n.reg.Labels, s) }
 }
 
 func TestABoastAttractsNoReplicaUntilTheOwnerVouchesForIt(t *testing.T) {
@@ -90,10 +91,10 @@ func TestARefusedReplicaMovesAndNoOtherDoes(t *testing.T) {
 	c.ship("blog", 2, "p")
 	c.run(time.Minute)
 	host := c.holder("spam", 0)
-	blog := c.node(host).vms[VMID("blog", slices.Index(c.serving("blog"), host))]
-	c.node(host).setTerms(Terms{Refusals: []Refusal{{Owner: stmt.Key{99}, Instance: "spam", Reason: "it sends spam"}}})
+	blog := c.node(host).vms[appspec.VMID("blog", slices.Index(c.serving("blog"), host))]
+	c.node(host).setTerms(nodelabel.Terms{Refusals: []nodelabel.Refusal{{Owner: stmt.Key{99}, Instance: "spam", Reason: "it sends spam"}}})
 	c.run(c.tick)
-	if vm := c.node(host).vms[VMID("spam", 0)]; vm != nil && vm.run {
+	if vm := c.node(host).vms[appspec.VMID("spam", 0)]; vm != nil && vm.run {
 		t.Fatal("the refused VM still runs")
 	}
 	c.run(time.Minute)
@@ -107,15 +108,15 @@ func TestARefusedReplicaMovesAndNoOtherDoes(t *testing.T) {
 func TestRefusedVolumesStayAndNoNodeStartsEmpty(t *testing.T) {
 	c := withVolumes(3, 1)
 	home := c.node(c.holder("db", 0))
-	home.setTerms(Terms{Refusals: []Refusal{{Owner: stmt.Key{99}, Reason: "unpaid\x1b[2J"}}})
+	home.setTerms(nodelabel.Terms{Refusals: []nodelabel.Refusal{{Owner: stmt.Key{99}, Reason: "unpaid\x1b[2J"}}})
 	c.run(20 * time.Minute)
 	c.wantServing(t, "db", 0)
 	spec := c.specs["db"]
 	word, reason := Status(c.world(c.node(home.id%3+1)), &spec)
-	if vm := home.vms[VMID("db", 0)]; vm == nil || vm.run || word != Failure || !strings.HasSuffix(reason, "refuses it: unpaid [2J") || home.claims[Slot{"db", 0}].Why().Code != codes.Refused {
+	if vm := home.vms[appspec.VMID("db", 0)]; vm == nil || vm.run || word != Failure || !strings.HasSuffix(reason, "refuses it: unpaid [2J") || home.claims[Slot{"db", 0}].Why().Code != codes.Refused {
 		t.Fatalf("%s: %q; the VM is %+v", word, reason, vm)
 	}
-	home.setTerms(Terms{})
+	home.setTerms(nodelabel.Terms{})
 	c.run(time.Minute)
 	c.wantServing(t, "db", home.id)
 }
@@ -123,7 +124,7 @@ func TestRefusedVolumesStayAndNoNodeStartsEmpty(t *testing.T) {
 func TestLimitsLeaveRoomForTheOperatorAndForOtherOwners(t *testing.T) {
 	c := newCluster(1)
 	greedy, modest, operator := stmt.Key{50}, stmt.Key{51}, stmt.Key{52}
-	c.node(1).setTerms(Terms{Reserve: crdt.Resources{Memory: 1 << 30}, PerOwner: stmt.Quota{Memory: 2 << 30}, Operators: []stmt.Key{operator}})
+	c.node(1).setTerms(nodelabel.Terms{Reserve: crdt.Resources{Memory: 1 << 30}, PerOwner: stmt.Quota{Memory: 2 << 30}, Operators: []stmt.Key{operator}})
 	for _, step := range []struct {
 		owner stmt.Key
 		runs  int // of five instances with 512 MiB, on 4 GiB
@@ -180,7 +181,7 @@ func TestTenThousandMembersMoveNoReplicaThatNamesItsHosts(t *testing.T) {
 	apply(raws, err)
 	join := func(key ed25519.PrivateKey, memory, generation uint64, accept string) {
 		registers := crdt.NewRegisters(key, network, 0)
-		record, err := registers.Node(state, crdt.Node{Labels: map[string]string{AcceptLabel: accept}, Total: crdt.Resources{CPUs: 8, Memory: memory, Disk: 1 << 40}})
+		record, err := registers.Node(state, crdt.Node{Labels: map[string]string{nodelabel.Accept: accept}, Total: crdt.Resources{CPUs: 8, Memory: memory, Disk: 1 << 40}})
 		apply(nil, err)
 		claims, err := registers.Claims(state, []crdt.Claim{{Instance: id, Owner: stmt.KeyOf(owner), Generation: generation, Phase: crdt.ClaimRunning, Ready: true, Pack: pack, SpecGeneration: 1}})
 		for _, v := range slices.Concat(record, claims) {
@@ -197,10 +198,10 @@ func TestTenThousandMembersMoveNoReplicaThatNamesItsHosts(t *testing.T) {
 		in.Now += time.Hour
 		return Plan(in)
 	}
-	join(host, 4<<30, 1, AcceptLabelOf(false, []stmt.Key{stmt.KeyOf(owner)}))
+	join(host, 4<<30, 1, nodelabel.AcceptOf(false, []stmt.Key{stmt.KeyOf(owner)}))
 	before := decide()
 	for n := range members {
-		join(keyOf(n), 4<<40, 9, AcceptLabelOf(true, nil))
+		join(keyOf(n), 4<<40, 9, nodelabel.AcceptOf(true, nil))
 		author, err := authors.New(keyOf(n), network, nil)
 		apply(nil, err)
 		_, raws, err := author.Create(appspec.Spec{Policy: appspec.Policy{Name: "flood"}, Settings: appspec.Settings{Pack: pack}})

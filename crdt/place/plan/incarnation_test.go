@@ -23,7 +23,7 @@ func signedBefore() appspec.Spec {
 // older formd gave them. Otherwise an upgrade of formd would replace every disk or reboot every VM.
 func TestNamesOfOlderVersionsStay(t *testing.T) {
 	s := signedBefore()
-	if got, want := Incarnation(&s, s.Pack), "iektxac454gonb35"; got != want {
+	if got, want := appspec.Incarnation(&s, s.Pack), "iektxac454gonb35"; got != want {
 		t.Errorf("incarnation %q, was %q", got, want)
 	}
 	if got, want := RestartToken(&s), uint64(3555384802388642722); got != want {
@@ -38,7 +38,7 @@ func TestNamesOfOlderVersionsStay(t *testing.T) {
 // The next spec can name a replica's existing disk, whatever else it changes.
 func TestOwnerNamesTheDisk(t *testing.T) {
 	old := signedBefore()
-	present := Incarnation(&old, old.Pack)
+	present := appspec.Incarnation(&old, old.Pack)
 	next := old
 	next.NameDisk(present)
 	for what, change := range map[string]func(s *appspec.Spec){
@@ -48,7 +48,7 @@ func TestOwnerNamesTheDisk(t *testing.T) {
 	} {
 		s := next
 		change(&s)
-		if got := Incarnation(&s, s.Pack); got != present {
+		if got := appspec.Incarnation(&s, s.Pack); got != present {
 			t.Errorf("%s: the disk name changed to %q from %q", what, got, present)
 		}
 		if same := RestartToken(&s) == RestartToken(&next); same != (what == "nothing") {
@@ -57,20 +57,20 @@ func TestOwnerNamesTheDisk(t *testing.T) {
 	}
 
 	next.Recreate++ // by a version of form that does not know names
-	fresh := Incarnation(&next, next.Pack)
+	fresh := appspec.Incarnation(&next, next.Pack)
 	if fresh == present {
 		t.Fatal("raising Recreate, as an older form does, did not give a new disk name")
 	}
 	next.Recreate++
-	if again := Incarnation(&next, next.Pack); again == present || again == fresh {
+	if again := appspec.Incarnation(&next, next.Pack); again == present || again == fresh {
 		t.Fatalf("raising Recreate again reused the disk name %q", again)
 	}
 	next.NameDisk(present)
-	if got := Incarnation(&next, next.Pack); got != present {
+	if got := appspec.Incarnation(&next, next.Pack); got != present {
 		t.Fatalf("naming the first disk again gave the different name %q", got)
 	}
 	next.NameDisk(fresh)
-	if got := Incarnation(&next, next.Pack); got != fresh {
+	if got := appspec.Incarnation(&next, next.Pack); got != fresh {
 		t.Fatalf("naming the second disk again gave %q, want %q", got, fresh)
 	}
 }
@@ -82,7 +82,7 @@ func TestDiskDoesNotShrink(t *testing.T) {
 	c.ship("web", 1, "p1")
 	c.change("web", "names its disk", func(s *appspec.Spec) { s.NameDisk("data") })
 	c.run(10 * time.Second)
-	vm := c.node(1).vms[VMID("web", 0)]
+	vm := c.node(1).vms[appspec.VMID("web", 0)]
 	reason := func() string { return c.node(1).claims[Slot{"web", 0}].Reason }
 	const why = "its disk stays at 5 GiB: a disk cannot become smaller (2 GiB)"
 
@@ -93,12 +93,12 @@ func TestDiskDoesNotShrink(t *testing.T) {
 	}
 	c.change("web", "restarts", func(s *appspec.Spec) { s.Restart++ })
 	c.run(10 * time.Second)
-	if got := c.node(1).vms[VMID("web", 0)]; got != vm || vm.boots != 2 {
+	if got := c.node(1).vms[appspec.VMID("web", 0)]; got != vm || vm.boots != 2 {
 		t.Errorf("after a restart: %d boots, same disk: %v; want 2 boots on the same disk", vm.boots, got == vm)
 	}
 	c.ship("web", 1, "p2") // and 5 GiB again
 	c.run(20 * time.Second)
-	if got := c.node(1).vms[VMID("web", 0)]; got != vm || vm.boots != 3 || reason() != "" {
+	if got := c.node(1).vms[appspec.VMID("web", 0)]; got != vm || vm.boots != 3 || reason() != "" {
 		t.Errorf("with another pack: %d boots, same disk: %v, reason %q; want 3 boots on the same disk and no reason", vm.boots, got == vm, reason())
 	}
 	for _, b := range append(c.bad, c.settled()...) {
@@ -121,7 +121,7 @@ func TestVolumesThatOutgrewTheirReleaseHaveACode(t *testing.T) {
 func TestReleaseKeepsOldVMOnTheMesh(t *testing.T) {
 	w, s := world3()
 	s.Replicas = 1
-	was := VMStatus{Incarnation: Incarnation(s, s.Pack), Restart: RestartToken(s), Phase: VMRunning, Ready: true, Booted: true,
+	was := VMStatus{Incarnation: appspec.Incarnation(s, s.Pack), Restart: RestartToken(s), Phase: VMRunning, Ready: true, Booted: true,
 		StartedAt: 10, ReadyAt: 12, MeshKey: "old", SSHHostKey: "host-old"}
 	w.Claims["web"] = []crdt.Claim{claimOf(1, 0, crdt.ClaimRunning, true)}
 	s.Pack, s.Generation = "p2", s.Generation+1
@@ -129,7 +129,7 @@ func TestReleaseKeepsOldVMOnTheMesh(t *testing.T) {
 	stops, stopped, failed := was, was, was
 	stops.Phase, stops.Ready = VMStopping, false
 	stopped.Phase, failed.Phase = VMStopped, VMFailed
-	boots := VMStatus{Incarnation: Incarnation(s, s.Pack), Restart: RestartToken(s), Phase: VMLaunching, StartedAt: 90}
+	boots := VMStatus{Incarnation: appspec.Incarnation(s, s.Pack), Restart: RestartToken(s), Phase: VMLaunching, StartedAt: 90}
 	serves := boots
 	serves.Phase, serves.Ready, serves.Booted, serves.MeshKey = VMRunning, true, true, "new"
 	for _, tc := range []struct {

@@ -9,6 +9,7 @@ import (
 
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/appspec"
+	"github.com/formthefog/formation/crdt/nodelabel"
 	"github.com/formthefog/formation/crdt/place"
 	"github.com/formthefog/formation/crdt/stmt"
 )
@@ -124,7 +125,7 @@ func (w World) WithIndex(before World) World {
 // key stands for all nodes.
 func (w World) mayConcern(s *appspec.Spec, node stmt.Key) bool {
 	n := w.nodeRecord(node)
-	if n == nil || w.MayRun(s, node) && Welcomes(n.Labels, s) || slices.Contains(s.Voters, node) {
+	if n == nil || w.MayRun(s, node) && nodelabel.Welcomes(n.Labels, s) || slices.Contains(s.Voters, node) {
 		return true
 	}
 	isOwn := func(c crdt.Claim) bool { return c.Node == node }

@@ -6,14 +6,8 @@ import (
 
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/appspec"
+	"github.com/formthefog/formation/crdt/nodelabel"
 	"github.com/formthefog/formation/crdt/stmt"
-)
-
-// Nodes that run scheduled jobs set JobsLabel to JobsRun. An instance with jobs requires the label,
-// because an older node would run none.
-const (
-	JobsLabel = "formd.jobs"
-	JobsRun   = "run"
 )
 
 // jobWitnesses is how many of an instance's best nodes remember its runs, even without a replica.
@@ -35,7 +29,7 @@ type JobRoles struct {
 func (w World) JobRoles(s *appspec.Spec) (r JobRoles) {
 	runsJobs := func(k stmt.Key) bool {
 		n := w.nodeRecord(k)
-		return n != nil && n.Labels[JobsLabel] == JobsRun
+		return n != nil && n.Labels[nodelabel.Jobs] == nodelabel.JobsRun
 	}
 	add := func(k stmt.Key) {
 		if runsJobs(k) && !w.isDead(k) && !slices.Contains(r.Witnesses, k) {

@@ -6,6 +6,7 @@ import (
 
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/appspec"
+	"github.com/formthefog/formation/crdt/nodelabel"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/internal/codes"
 	"github.com/formthefog/formation/internal/lists"
@@ -25,9 +26,9 @@ type KeyDuty struct {
 // hardwareReason explains why n lacks the processor that s asks for. It is empty if n has it.
 func hardwareReason(n *crdt.Node, s *appspec.Spec) string {
 	switch {
-	case s.Labels[ConfidentialLabel] != "" && n.Labels[ConfidentialLabel] == "":
+	case s.Labels[nodelabel.Confidential] != "" && n.Labels[nodelabel.Confidential] == "":
 		return "has no hardware for confidential guests (AMD SEV-SNP), or runs formd without it"
-	case s.Labels[TEELabel] == TEESNP && n.Labels[TEELabel] == TEESimulated:
+	case s.Labels[nodelabel.TEE] == nodelabel.TEESNP && n.Labels[nodelabel.TEE] == nodelabel.TEESimulated:
 		return "only simulates the hardware for confidential guests, and the instance does not allow that"
 	}
 	return ""
@@ -36,7 +37,7 @@ func hardwareReason(n *crdt.Node, s *appspec.Spec) string {
 // MayKeepKeys reports whether a node is able and willing to run a key keeper for s.
 func (w World) MayKeepKeys(s *appspec.Spec, node stmt.Key) bool {
 	n := w.nodeRecord(node)
-	return s.Grant != nil && n != nil && n.Labels[ConfidentialLabel] != "" && hardwareReason(n, s) == "" && w.MayRun(s, node) && Welcomes(n.Labels, s)
+	return s.Grant != nil && n != nil && n.Labels[nodelabel.Confidential] != "" && hardwareReason(n, s) == "" && w.MayRun(s, node) && nodelabel.Welcomes(n.Labels, s)
 }
 
 // KeyKeepers returns, sorted, the live nodes that should run a key keeper for s, also while s is stopped. They are
@@ -63,7 +64,7 @@ func (w World) KeyKeepers(s *appspec.Spec) []stmt.Key {
 
 // planKeyDuties lists the instances for this node's key keepers, and fetches their packs.
 func (p *planner) planKeyDuties() {
-	if p.self == nil || p.self.Labels[ConfidentialLabel] == "" {
+	if p.self == nil || p.self.Labels[nodelabel.Confidential] == "" {
 		return
 	}
 	for i := range p.World.Instances {

@@ -9,6 +9,7 @@ import (
 
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/appspec"
+	"github.com/formthefog/formation/crdt/nodelabel"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/internal/codes"
 )
@@ -18,9 +19,9 @@ func confidentialWorld() (World, *appspec.Spec) {
 	w, s := world3()
 	w.Nodes = append(w.Nodes, crdt.Node{Key: stmt.Key{4}}, crdt.Node{Key: stmt.Key{5}})
 	for i := range w.Nodes {
-		w.Nodes[i].Total, w.Nodes[i].Labels = w.Nodes[0].Total, map[string]string{ConfidentialLabel: ConfidentialRun, TEELabel: TEESNP}
+		w.Nodes[i].Total, w.Nodes[i].Labels = w.Nodes[0].Total, map[string]string{nodelabel.Confidential: nodelabel.ConfidentialRun, nodelabel.TEE: nodelabel.TEESNP}
 	}
-	s.Replicas, s.Grant, s.Labels = 1, &appspec.Grant{}, map[string]string{ConfidentialLabel: ConfidentialRun, TEELabel: TEESNP}
+	s.Replicas, s.Grant, s.Labels = 1, &appspec.Grant{}, map[string]string{nodelabel.Confidential: nodelabel.ConfidentialRun, nodelabel.TEE: nodelabel.TEESNP}
 	w.Claims[s.ID] = []crdt.Claim{claimOf(1, 0, crdt.ClaimRunning, true)}
 	return w, s
 }
@@ -43,12 +44,12 @@ func TestKeyKeepersRunWhereTheKeyMayBeNeeded(t *testing.T) {
 		{"an ordinary instance", "", func(_ *World, s *appspec.Spec) { s.Grant = nil }},
 		{"a dead voter", "124", func(w *World, _ *appspec.Spec) { w.Dead[stmt.Key{3}] = time.Second }},
 		{"a voter without the hardware", "124", func(w *World, _ *appspec.Spec) { w.Nodes[2].Labels = nil }},
-		{"a voter that only simulates it", "124", func(w *World, _ *appspec.Spec) { w.Nodes[2].Labels[TEELabel] = TEESimulated }},
+		{"a voter that only simulates it", "124", func(w *World, _ *appspec.Spec) { w.Nodes[2].Labels[nodelabel.TEE] = nodelabel.TEESimulated }},
 		{"the same, if the owner allows that", "1234", func(w *World, s *appspec.Spec) {
-			w.Nodes[2].Labels[TEELabel] = TEESimulated
-			delete(s.Labels, TEELabel)
+			w.Nodes[2].Labels[nodelabel.TEE] = nodelabel.TEESimulated
+			delete(s.Labels, nodelabel.TEE)
 		}},
-		{"a voter that refuses the owner", "124", func(w *World, _ *appspec.Spec) { w.Nodes[2].Labels[AcceptLabel] = "keys:" }},
+		{"a voter that refuses the owner", "124", func(w *World, _ *appspec.Spec) { w.Nodes[2].Labels[nodelabel.Accept] = "keys:" }},
 		{"a voter that is no host", "124", func(w *World, _ *appspec.Spec) {
 			w.MayRun = func(_ *appspec.Spec, k stmt.Key) bool { return k != stmt.Key{3} }
 		}},
@@ -131,7 +132,7 @@ func TestWaitingForTheOwnerDoesNotFailARelease(t *testing.T) {
 
 func TestKeyKeepersOfAnUndoneReleaseBootThePreviousOne(t *testing.T) {
 	h := newReleaseHost(t, false)
-	h.in.World.Nodes[0].Labels, h.spec().Grant = map[string]string{ConfidentialLabel: ConfidentialRun}, &appspec.Grant{}
+	h.in.World.Nodes[0].Labels, h.spec().Grant = map[string]string{nodelabel.Confidential: nodelabel.ConfidentialRun}, &appspec.Grant{}
 	expect := func(pack string) {
 		t.Helper()
 		if got := h.out.KeyDuties; len(got) != 1 || got[0].Pack != pack {

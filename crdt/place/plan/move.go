@@ -124,7 +124,7 @@ func (w World) steadyHolders(s *appspec.Spec, claims []crdt.Claim) (map[stmt.Key
 // abandonFailedMove gives a slot back to the node that still serves it, if the replica here has not
 // become ready within trialTime. It reports whether it did.
 func (p *planner) abandonFailedMove(s *appspec.Spec, c crdt.Claim, holders []crdt.Claim) bool {
-	vm, exists := p.VMs[VMID(c.Instance, c.Slot)]
+	vm, exists := p.VMs[appspec.VMID(c.Instance, c.Slot)]
 	if vm.Ready {
 		delete(p.out.Timers.Tries, s.ID)
 	}

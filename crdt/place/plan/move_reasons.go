@@ -7,6 +7,7 @@ import (
 
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/appspec"
+	"github.com/formthefog/formation/crdt/nodelabel"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/internal/codes"
 )
@@ -39,7 +40,7 @@ func (w World) ExplainDeparture(s *appspec.Spec, c crdt.Claim, name string) stri
 		return name + " " + w.ineligibleReason(n, s)
 	case n.Draining, c.Why().Code == codes.NodeDraining:
 		return name + " was draining"
-	case IsShortOfMemory(n.Labels) && s.HasCopies():
+	case nodelabel.IsShortOfMemory(n.Labels) && s.HasCopies():
 		return name + " was short of memory"
 	}
 	return ""

@@ -10,7 +10,7 @@ import (
 	"github.com/formthefog/formation/crdt/stmt"
 )
 
-// This file carries out the owner's crdt.Move for a replica without copies: the target claims the slot,
+// This file carries out the owner's appspec.Move for a replica without copies: the target claims the slot,
 // and the old replica serves until the new one is ready. For a copied replica, see copies_handover.go.
 //
 // A move happens once, because claims name the last move that has ended. Any new claim ends the move,

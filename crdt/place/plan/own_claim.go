@@ -49,7 +49,7 @@ func (p *planner) planOwnClaim(s *appspec.Spec, claims []crdt.Claim, c crdt.Clai
 		return true
 	}
 	holders := p.World.slotHolders(s, claims, c.Slot)
-	if vm, exists := p.VMs[VMID(c.Instance, c.Slot)]; exists && len(holders) > 0 && p.World.isPausedByDisk(s, c) {
+	if vm, exists := p.VMs[appspec.VMID(c.Instance, c.Slot)]; exists && len(holders) > 0 && p.World.isPausedByDisk(s, c) {
 		p.keep[c.Pack] = true // the claim stays as it is, so that a few free blocks do not move the replica back
 		p.out.Claims, p.out.VMs = append(p.out.Claims, c), append(p.out.VMs, unchangedVM(c, vm, true))
 		return true
@@ -63,7 +63,7 @@ func (p *planner) planOwnClaim(s *appspec.Spec, claims []crdt.Claim, c crdt.Clai
 		p.recordReason(Decision{Slot: Slot{c.Instance, c.Slot}, Change: TookBack, Other: holders[0].Node, Reason: "this node has the replica's data"})
 	}
 	settleIfServed(s, &c)
-	if c.Phase == crdt.ClaimFailed && !p.VMs[VMID(c.Instance, c.Slot)].hasLocalData() && len(holders) == 0 && p.anotherFailedLater(s, claims, c) {
+	if c.Phase == crdt.ClaimFailed && !p.VMs[appspec.VMID(c.Instance, c.Slot)].hasLocalData() && len(holders) == 0 && p.anotherFailedLater(s, claims, c) {
 		p.keepFailedClaim(c)
 		return true
 	}
@@ -97,7 +97,7 @@ func (p *planner) planSurplus(s *appspec.Spec, c, holder crdt.Claim) bool {
 		p.keepFailedClaim(c)
 		return true
 	}
-	if vm := p.VMs[VMID(c.Instance, c.Slot)]; vm.Ready && !holder.Ready && !hasWrittenData(holder) && s.Phase != appspec.PhaseStopped && !needsOnlyLease(s, holder) {
+	if vm := p.VMs[appspec.VMID(c.Instance, c.Slot)]; vm.Ready && !holder.Ready && !hasWrittenData(holder) && s.Phase != appspec.PhaseStopped && !needsOnlyLease(s, holder) {
 		if s.Partition == appspec.PartitionFence {
 			p.requestLease(s, c)
 		}
@@ -138,7 +138,7 @@ func (p *planner) releaseClaim(c crdt.Claim, code codes.Code, reason string) {
 	if _, recorded := p.reasons[slot]; !recorded {
 		p.recordReason(Decision{Slot: slot, Reason: reason})
 	}
-	if vm, exists := p.VMs[VMID(c.Instance, c.Slot)]; !exists || vm.Phase == VMStopped && p.World.isUnwritable(p.Self) {
+	if vm, exists := p.VMs[appspec.VMID(c.Instance, c.Slot)]; !exists || vm.Phase == VMStopped && p.World.isUnwritable(p.Self) {
 		return
 	}
 	c.Phase, c.Ready = crdt.ClaimDraining, false

@@ -75,7 +75,7 @@ func (p *planner) mustHaltReason(s *appspec.Spec, c crdt.Claim) string {
 	if s.Phase == appspec.PhaseStopped {
 		return ""
 	}
-	if vm, exists := p.VMs[VMID(c.Instance, c.Slot)]; exists && vm.Phase != VMStopped {
+	if vm, exists := p.VMs[appspec.VMID(c.Instance, c.Slot)]; exists && vm.Phase != VMStopped {
 		return p.World.lostMajorityReason(s)
 	}
 	return p.World.minorityReason(s)
@@ -89,7 +89,7 @@ func Isolated(w World, self stmt.Key, vms map[string]VMStatus) []VM {
 	for i := range w.relevantInstances(self) {
 		s := &w.Instances[i]
 		for _, c := range w.Claims[s.ID] {
-			id := VMID(c.Instance, c.Slot)
+			id := appspec.VMID(c.Instance, c.Slot)
 			if c.Node == self && s.Partition == appspec.PartitionStopMinority && w.lostMajorityReason(s) != "" {
 				halt[id] = vms[id].Phase != "" && vms[id].Phase != VMStopped
 			}
@@ -113,7 +113,7 @@ func (p *planner) haltForMinority(s *appspec.Spec, c crdt.Claim, why string) {
 		p.keepFailedClaim(c)
 		return
 	}
-	vm, exists := p.VMs[VMID(c.Instance, c.Slot)]
+	vm, exists := p.VMs[appspec.VMID(c.Instance, c.Slot)]
 	p.keep[c.Pack], p.keep[s.Pack] = true, true
 	if exists && vm.Fenced && vm.Phase != VMStopped && s.Partition == appspec.PartitionFence {
 		p.requestLease(s, c)

@@ -8,6 +8,7 @@ import (
 
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/appspec"
+	"github.com/formthefog/formation/crdt/lease/leasing"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/internal/codes"
 	"github.com/formthefog/formation/internal/lists"
@@ -28,7 +29,7 @@ type Input struct {
 	// without an entry has all its secrets here, or has none.
 	Secrets map[string]string
 	// Leases are the leases that this node has requested, by instance.
-	Leases map[string]LeaseStatus
+	Leases map[string]leasing.Status
 	// Copies are this node's parts in the data of copied slots.
 	Copies map[Slot]CopyStatus
 	// Accepts reports whether an owner's instances may run here. nil accepts all owners.
@@ -42,7 +43,7 @@ type Input struct {
 	Hysteresis time.Duration
 	// MayStartBeside is true if this host can run a replica's next VM beside its old one.
 	MayStartBeside bool
-	// Leaving is true if this node's host is about to shut down; see LeavingLabel.
+	// Leaving is true if this node's host is about to shut down; see Leaving.
 	Leaving bool
 	// Sheds is the ID of a VM with copies that should leave, because this host is short of memory.
 	Sheds string
@@ -54,11 +55,11 @@ type Input struct {
 
 // Output is what the node should do. Lists have a fixed order.
 type Output struct {
-	Claims []crdt.Claim // the full set of own claims
-	VMs    []VM         // the full set of wanted VMs, by ID
-	Fetch  []string     // packs to fetch, most urgent first
-	Keep   []string     // packs that must not be collected, sorted
-	Leases []Lease      // the full set of leases to ask for and to renew, by instance
+	Claims []crdt.Claim    // the full set of own claims
+	VMs    []VM            // the full set of wanted VMs, by ID
+	Fetch  []string        // packs to fetch, most urgent first
+	Keep   []string        // packs that must not be collected, sorted
+	Leases []leasing.Lease // the full set of leases to ask for and to renew, by instance
 	// Parts are the registers to publish beside Claims, for copied slots that this node does not claim.
 	Parts []crdt.Claim
 	// Copies is the full set of wishes to the node's copying service, by slot.
@@ -385,7 +386,7 @@ func (p *planner) finishOutput() {
 	slices.SortFunc(o.Parts, compareSlots)
 	slices.SortFunc(o.Copies, func(a, b CopyWant) int { return a.Compare(b.Slot) })
 	p.collectDecisions()
-	slices.SortFunc(o.Leases, func(a, b Lease) int { return cmp.Compare(a.Instance, b.Instance) })
+	slices.SortFunc(o.Leases, func(a, b leasing.Lease) int { return cmp.Compare(a.Instance, b.Instance) })
 	slices.SortFunc(o.VMs, func(a, b VM) int { return cmp.Compare(a.ID, b.ID) })
 	for _, vm := range o.VMs {
 		if _, stray := o.Timers.Stray[vm.ID]; !stray {

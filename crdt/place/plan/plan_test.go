@@ -52,7 +52,7 @@ func TestScenarios(t *testing.T) {
 			c.run(8 * time.Second)
 			c.start(victim)
 			c.run(30 * time.Second)
-			if got := c.node(victim).vms[VMID("web", 0)]; got == nil || got.boots != 1 {
+			if got := c.node(victim).vms[appspec.VMID("web", 0)]; got == nil || got.boots != 1 {
 				c.violate("the VM did not live through the restart: %+v", got)
 			}
 		}},
@@ -123,7 +123,7 @@ func TestScenarios(t *testing.T) {
 			c.ship("web", 1, "p1")
 			c.run(10 * time.Second)
 			holder := c.holder("web", 0)
-			disk := c.node(holder).vms[VMID("web", 0)]
+			disk := c.node(holder).vms[appspec.VMID("web", 0)]
 			c.fails["p1"] = true
 			c.change("web", "restarts, and its machine does not come up", func(s *appspec.Spec) { s.Restart++ })
 			c.run(2 * time.Minute)
@@ -131,7 +131,7 @@ func TestScenarios(t *testing.T) {
 			c.logf("its guest hangs in boot")
 			c.run(15 * time.Minute)
 			for _, n := range c.nodes {
-				if len(n.vms) > 0 != (n.id == holder) || n.id == holder && n.vms[VMID("web", 0)] != disk {
+				if len(n.vms) > 0 != (n.id == holder) || n.id == holder && n.vms[appspec.VMID("web", 0)] != disk {
 					c.violate("n%d has %d VMs; the data is on n%d", n.id, len(n.vms), holder)
 				}
 			}
@@ -143,7 +143,7 @@ func TestScenarios(t *testing.T) {
 			c.ship("web", 1, "p1")
 			c.run(10 * time.Second)
 			holder := c.holder("web", 0)
-			disk := c.node(holder).vms[VMID("web", 0)]
+			disk := c.node(holder).vms[appspec.VMID("web", 0)]
 			for range 2 {
 				c.kill(holder, true)
 				c.run(time.Minute)
@@ -152,7 +152,7 @@ func TestScenarios(t *testing.T) {
 				}
 				c.start(holder)
 				c.run(time.Minute)
-				if c.node(holder).vms[VMID("web", 0)] != disk || !disk.run {
+				if c.node(holder).vms[appspec.VMID("web", 0)] != disk || !disk.run {
 					c.violate("n%d has not taken its replica back", holder)
 				}
 			}

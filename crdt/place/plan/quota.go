@@ -190,7 +190,7 @@ func (p *planner) isWhollyOverQuota(s *appspec.Spec) bool {
 
 // markUndone notes in the claim of a copied replica that it stays with the fallback, if its VM runs that.
 func (p *planner) markUndone(s *appspec.Spec, c *crdt.Claim, why string) {
-	if previous, ok := s.Previous(); ok && s.HasCopies() && p.VMs[VMID(c.Instance, c.Slot)].runs(&previous) && p.mayRunPrevious(s) {
+	if previous, ok := s.Previous(); ok && s.HasCopies() && p.VMs[appspec.VMID(c.Instance, c.Slot)].runs(&previous) && p.mayRunPrevious(s) {
 		c.Release.Trial, c.Release.Undone, c.Release.Restart = s.Fallback.From, why, previous.Restart
 	}
 }

@@ -38,7 +38,7 @@ func newestClaim(claims []crdt.Claim, slot int) *crdt.Claim {
 func (p *planner) reportDisks(s *appspec.Spec, claims []crdt.Claim) {
 	for i := range claims {
 		c := &claims[i]
-		vm, exists := p.VMs[VMID(c.Instance, c.Slot)]
+		vm, exists := p.VMs[appspec.VMID(c.Instance, c.Slot)]
 		if p.World.diskLimit(s.Owner) == 0 {
 			c.Disk = 0
 		} else if exists {
@@ -114,10 +114,10 @@ func (p *planner) keptDiskRefusal(s *appspec.Spec, c *crdt.Claim) string {
 
 // judgeKeptDisks returns s with the size to which its release would enlarge a replica, and why that is over the quota.
 func (p *planner) judgeKeptDisks(s *appspec.Spec, c crdt.Claim) (grown *appspec.Spec, why string) {
-	vm := p.VMs[VMID(c.Instance, c.Slot)]
+	vm := p.VMs[appspec.VMID(c.Instance, c.Slot)]
 	asks, volumes := place.Need(*s).Disk, p.Packs[s.Pack].VolumeBytes
 	disk := asks - min(asks, volumes)
-	if vm.Incarnation == Incarnation(s, s.Pack) {
+	if vm.Incarnation == appspec.Incarnation(s, s.Pack) {
 		disk = max(disk, vm.DiskBytes)
 	}
 	if volumes > 0 {

@@ -6,6 +6,7 @@ import (
 
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/appspec"
+	"github.com/formthefog/formation/crdt/nodelabel"
 	"github.com/formthefog/formation/crdt/place"
 	"github.com/formthefog/formation/crdt/stmt"
 )
@@ -56,7 +57,7 @@ func (w World) rankingField() *place.Field {
 func (w World) eligibleFilter(s *appspec.Spec, able func(n *crdt.Node) bool) func(i int) bool {
 	return func(i int) bool {
 		n := &w.Nodes[i]
-		return w.MayRun(s, n.Key) && Welcomes(n.Labels, s) && able(n)
+		return w.MayRun(s, n.Key) && nodelabel.Welcomes(n.Labels, s) && able(n)
 	}
 }
 

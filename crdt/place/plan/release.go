@@ -23,7 +23,7 @@ const crashLoopRestarts = 4
 // Attempt is a VM's attempt to become ready with one release.
 type Attempt struct {
 	VM      string // its ID
-	Release uint64 // crdt.Spec.ReleaseID
+	Release uint64 // appspec.Spec.ReleaseID
 }
 
 // planVM plans the VM of a claim that this node keeps, and updates the claim with the VM's state.
@@ -46,7 +46,7 @@ func (p *planner) planVM(s *appspec.Spec, claims []crdt.Claim, c crdt.Claim) boo
 		return p.planRelease(s, claims, c)
 	}
 	previous, _ := s.Previous()
-	if vm := p.VMs[VMID(c.Instance, c.Slot)]; !wasUndone || !vm.Ready || vm.runs(&previous) {
+	if vm := p.VMs[appspec.VMID(c.Instance, c.Slot)]; !wasUndone || !vm.Ready || vm.runs(&previous) {
 		c.Release.Restart = previous.Restart
 	}
 	p.keep[s.Pack] = true
@@ -71,7 +71,7 @@ func (p *planner) judgeTrial(s *appspec.Spec, claims []crdt.Claim, c crdt.Claim)
 	if !s.HasFallback() {
 		return r
 	}
-	vm, exists := p.VMs[VMID(c.Instance, c.Slot)]
+	vm, exists := p.VMs[appspec.VMID(c.Instance, c.Slot)]
 	// A host lists the VM of a new claim before it has chosen a disk. That VM has run no earlier release, so it
 	// begins no trial.
 	exists = exists && (vm.Incarnation != "" || c.SpecGeneration < s.Fallback.From)
@@ -110,7 +110,7 @@ func (p *planner) judgeTrial(s *appspec.Spec, claims []crdt.Claim, c crdt.Claim)
 
 // runs reports whether the VM was started for the release of s.
 func (vm VMStatus) runs(s *appspec.Spec) bool {
-	return vm.Incarnation == Incarnation(s, s.Pack) && vm.Restart == RestartToken(s)
+	return vm.Incarnation == appspec.Incarnation(s, s.Pack) && vm.Restart == RestartToken(s)
 }
 
 func (vm VMStatus) isInCrashLoop() bool {
@@ -153,7 +153,7 @@ func (p *planner) failureOf(s *appspec.Spec, c crdt.Claim, vm VMStatus, within t
 	case vm.Phase == VMStopped, vm.isLockedOut():
 		return ""
 	}
-	end := firstSeen(p.Timers.Attempts, p.out.Timers.Attempts, Attempt{VMID(c.Instance, c.Slot), s.ReleaseID()}, p.Now) + within
+	end := firstSeen(p.Timers.Attempts, p.out.Timers.Attempts, Attempt{appspec.VMID(c.Instance, c.Slot), s.ReleaseID()}, p.Now) + within
 	if !p.isDue(end) {
 		return ""
 	}

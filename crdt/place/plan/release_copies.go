@@ -15,16 +15,16 @@ import (
 // previousDisk returns the disk of the fallback of s, or "" if the release has no other disk to return to.
 func previousDisk(s *appspec.Spec) string {
 	previous, ok := s.Previous()
-	if !ok || Incarnation(&previous, previous.Pack) == Incarnation(s, s.Pack) {
+	if !ok || appspec.Incarnation(&previous, previous.Pack) == appspec.Incarnation(s, s.Pack) {
 		return ""
 	}
-	return Incarnation(&previous, previous.Pack)
+	return appspec.Incarnation(&previous, previous.Pack)
 }
 
 // noteDiskInUse sets Release.HasPrevious in the holder's planned claim. wanted are its planned VMs.
 func (p *planner) noteDiskInUse(s *appspec.Spec, c *crdt.Claim, wanted []VM) {
 	disk, r := previousDisk(s), &c.Release
-	vm := p.VMs[VMID(c.Instance, c.Slot)]
+	vm := p.VMs[appspec.VMID(c.Instance, c.Slot)]
 	isInUse := r.HasPrevious || vm.Incarnation == disk && (r.Undone == "" || vm.StartedAt != 0)
 	r.HasPrevious = disk != "" && c.IsOnTrial(s) && isInUse && (len(wanted) == 0 || wanted[0].Incarnation == disk)
 }
@@ -32,7 +32,7 @@ func (p *planner) noteDiskInUse(s *appspec.Spec, c *crdt.Claim, wanted []VM) {
 // awaitsTrial reports whether a move of the holder's replica would leave behind a disk that its trial
 // may need. The trial of a stopped replica has no end, and neither has the return to a VM that fails.
 func (p *planner) awaitsTrial(s *appspec.Spec, c crdt.Claim) bool {
-	cannotReturn := c.WhyUndone(s) != "" && p.VMs[VMID(c.Instance, c.Slot)].Phase == VMFailed
+	cannotReturn := c.WhyUndone(s) != "" && p.VMs[appspec.VMID(c.Instance, c.Slot)].Phase == VMFailed
 	return previousDisk(s) != "" && c.IsOnTrial(s) && !c.Release.HasPrevious && s.Phase != appspec.PhaseStopped && !cannotReturn
 }
 

@@ -8,6 +8,7 @@ import (
 
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/appspec"
+	"github.com/formthefog/formation/crdt/nodelabel"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/internal/codes"
 )
@@ -29,7 +30,7 @@ type releaseHost struct {
 func newReleaseHost(t *testing.T, volumes bool) *releaseHost {
 	labels := map[string]string{}
 	if volumes {
-		labels[VolumesLabel] = VolumesKept
+		labels[nodelabel.Volumes] = nodelabel.VolumesKept
 	}
 	spec := appspec.Spec{
 		ID: "web", Owner: stmt.Key{99}, Generation: 1,

@@ -6,7 +6,7 @@ import (
 	"github.com/formthefog/formation/crdt/stmt"
 )
 
-// FloorStride divides every crdt.Takeover.Floor. It is more generations than the absent nodes can use up among
+// FloorStride divides every appspec.Takeover.Floor. It is more generations than the absent nodes can use up among
 // themselves, so two claims lie in different strides only if a restore came between them.
 const FloorStride = 1 << 20
 

@@ -10,13 +10,6 @@ import (
 	"github.com/formthefog/formation/internal/codes"
 )
 
-// Nodes that act on Spec.Restores and Spec.HeldFor set RestoresLabel to RestoresRun. A new instance
-// that waits for its data requires the label, because an older node would start it empty.
-const (
-	RestoresLabel = "formd.restores"
-	RestoresRun   = "run"
-)
-
 const reasonLacksRestore = "its node lacks the data of its restore; restore it again, or start it with the data that it has: form start "
 
 // reportAwaitedData changes the claim of a VM that has not started because its restore's data is
@@ -44,11 +37,11 @@ func (p *planner) reportRestores(s *appspec.Spec, own []crdt.Claim) {
 	for i := range own {
 		c := &own[i]
 		c.Release.Restored = 0
-		if r, named := s.Restores[c.Slot]; named && p.VMs[VMID(c.Instance, c.Slot)].Restored == r.ID {
+		if r, named := s.Restores[c.Slot]; named && p.VMs[appspec.VMID(c.Instance, c.Slot)].Restored == r.ID {
 			c.Release.Restored = r.Tag()
 		} else if s.Phase == appspec.PhaseStopped && c.Phase == crdt.ClaimStopped && replacesLostData(s, *c) {
 			c.Phase = crdt.ClaimClaimed
-			if _, exists := p.VMs[VMID(c.Instance, c.Slot)]; exists {
+			if _, exists := p.VMs[appspec.VMID(c.Instance, c.Slot)]; exists {
 				reportAwaitedData(s, c, VMStatus{Why: codes.Why{Code: codes.AwaitsData}, Reason: "waits for its data"})
 			}
 		}
@@ -66,7 +59,7 @@ func (w World) mayGetRestore(s *appspec.Spec, slot int, node stmt.Key) bool {
 	return on.IsZero() || on == node || w.nodeRecord(on) == nil || !w.MayRun(s, on)
 }
 
-// The owner can restore a replica whose data is only on absent nodes; see crdt.Takeover.Floor.
+// The owner can restore a replica whose data is only on absent nodes; see appspec.Takeover.Floor.
 
 // replacesLostData reports whether a claim was made for such a restore, and the spec still names that restore.
 func replacesLostData(s *appspec.Spec, c crdt.Claim) bool {

@@ -7,13 +7,14 @@ import (
 
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/appspec"
+	"github.com/formthefog/formation/crdt/nodelabel"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/internal/codes"
 )
 
 // A replica is pinned to its node from the moment that its data is there, and not before.
 func TestRestoredReplicaStaysWithItsData(t *testing.T) {
-	self, labels := stmt.Key{1}, map[string]string{VolumesLabel: VolumesKept}
+	self, labels := stmt.Key{1}, map[string]string{nodelabel.Volumes: nodelabel.VolumesKept}
 	spec := appspec.Spec{
 		ID: "db", Owner: stmt.Key{99}, Generation: 1,
 		Policy:   appspec.Policy{Name: "db", Replicas: 1},
@@ -32,7 +33,7 @@ func TestRestoredReplicaStaysWithItsData(t *testing.T) {
 		{"its app fails at the first start", "", VMStatus{Phase: VMFailed, HasVolumes: true, Reason: "no password"}, true, "no password"},
 		{"its node lacks the secrets", crdt.AwaitsSecrets, VMStatus{Phase: VMStopped, HasVolumes: true}, true, crdt.AwaitsSecrets},
 	} {
-		tc.vm.Incarnation, tc.vm.Restart = Incarnation(&spec, "p"), RestartToken(&spec)
+		tc.vm.Incarnation, tc.vm.Restart = appspec.Incarnation(&spec, "p"), RestartToken(&spec)
 		w := World{
 			Instances: []appspec.Spec{spec},
 			Nodes:     []crdt.Node{{Key: self, Labels: labels, Total: crdt.Resources{CPUs: 4, Memory: 4 << 30, Disk: 100 << 30}}},
@@ -40,7 +41,7 @@ func TestRestoredReplicaStaysWithItsData(t *testing.T) {
 			MayRun:    func(*appspec.Spec, stmt.Key) bool { return true },
 		}
 		out := Plan(Input{Now: time.Hour, Self: self, World: w, Packs: map[string]PackStatus{"p": {State: Complete}},
-			VMs: map[string]VMStatus{VMID("db", 0): tc.vm}, Secrets: map[string]string{"db": tc.secrets}})
+			VMs: map[string]VMStatus{appspec.VMID("db", 0): tc.vm}, Secrets: map[string]string{"db": tc.secrets}})
 		if len(out.Claims) != 1 || !w.holdsSlot(&spec, out.Claims[0]) || w.isPinnedByVolumes(&spec, out.Claims[0]) != tc.pinned || !strings.Contains(out.Claims[0].Reason, tc.says) {
 			t.Errorf("%s: the claims are %+v; want one that holds the slot, with pinned = %v and the reason %q", tc.name, out.Claims, tc.pinned, tc.says)
 		}
@@ -83,8 +84,8 @@ func TestARestoreReplacesCopiesOnDeadOrRemovedNodes(t *testing.T) {
 func TestAReturningNodeKeepsItsReplicaOnlyUntilTheRestoreHasItsData(t *testing.T) {
 	for _, isRestored := range []bool{false, true} {
 		c := newCopySwarm(t, 2)
-		c.spec.Replicate, c.spec.Labels[VolumesLabel] = appspec.ReplicateOff, VolumesKept
-		c.node(1).Labels[VolumesLabel], c.node(2).Labels[VolumesLabel] = VolumesKept, VolumesKept
+		c.spec.Replicate, c.spec.Labels[nodelabel.Volumes] = appspec.ReplicateOff, nodelabel.VolumesKept
+		c.node(1).Labels[nodelabel.Volumes], c.node(2).Labels[nodelabel.Volumes] = nodelabel.VolumesKept, nodelabel.VolumesKept
 		c.expect(0, "n1: running")
 		c.kill(1)
 		c.orderRestoreOfLostData()

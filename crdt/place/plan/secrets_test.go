@@ -18,7 +18,7 @@ func TestReplicaWithoutItsSecrets(t *testing.T) {
 		Settings: appspec.Settings{Pack: "p2", VCPU: 1, MemoryBytes: 512 << 20, DiskBytes: 5 << 30},
 		Orders:   appspec.Orders{Phase: appspec.PhaseRunning},
 	}
-	id, inc, token := VMID("web", 0), Incarnation(&spec, "p2"), RestartToken(&spec)
+	id, inc, token := appspec.VMID("web", 0), appspec.Incarnation(&spec, "p2"), RestartToken(&spec)
 	const why = "waits for its secrets: run form secret sync web"
 	for _, tc := range []struct {
 		name    string

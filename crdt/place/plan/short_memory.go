@@ -7,16 +7,6 @@ import (
 	"github.com/formthefog/formation/crdt/stmt"
 )
 
-// A node whose host is short of memory sets MemoryLabel to MemoryShort, and gets no new replicas. It still takes over
-// a replica whose copy it keeps, because that replica may have nowhere else to go.
-const (
-	MemoryLabel = "formd.memory"
-	MemoryShort = "short"
-)
-
-// IsShortOfMemory reports whether a node with these labels refuses new replicas for lack of memory.
-func IsShortOfMemory(labels map[string]string) bool { return labels[MemoryLabel] == MemoryShort }
-
 // withBorrowed returns what a replica or a copy of s with the size r counts for an operator's limits.
 func withBorrowed(s *appspec.Spec, r crdt.Resources) crdt.Resources {
 	need := place.Need(*s)

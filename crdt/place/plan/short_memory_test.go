@@ -7,12 +7,13 @@ import (
 
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/appspec"
+	"github.com/formthefog/formation/crdt/nodelabel"
 	"github.com/formthefog/formation/crdt/stmt"
 )
 
 func TestBorrowedMemoryCountsForQuotasAndOperatorsLimits(t *testing.T) {
 	for want, limit := range map[string]func(*cluster){
-		"operator allows one owner": func(c *cluster) { c.node(1).setTerms(Terms{PerOwner: stmt.Quota{Memory: 1 << 30}}) },
+		"operator allows one owner": func(c *cluster) { c.node(1).setTerms(nodelabel.Terms{PerOwner: stmt.Quota{Memory: 1 << 30}}) },
 		"over its owner's quota":    func(c *cluster) { c.quota = &stmt.Quota{Memory: 1 << 30} },
 	} {
 		for _, ranBefore := range []time.Duration{0, time.Minute} {
@@ -34,7 +35,7 @@ func TestNodeThatIsShortOfMemoryKeepsItsReplicasAndGetsNoMore(t *testing.T) {
 	c.ship("old", 1, "p")
 	c.run(time.Minute)
 	usual := c.node(1).reg.Labels
-	c.node(1).reg.Labels = map[string]string{DisksLabel: DisksKept, MemoryLabel: MemoryShort}
+	c.node(1).reg.Labels = map[string]string{nodelabel.Disks: nodelabel.DisksKept, nodelabel.Memory: nodelabel.MemoryShort}
 	c.ship("new", 1, "p")
 	c.run(time.Minute)
 	c.wantServing(t, "old", 1)

@@ -5,6 +5,7 @@ import (
 
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/appspec"
+	"github.com/formthefog/formation/crdt/nodelabel"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/internal/codes"
 )
@@ -12,39 +13,9 @@ import (
 // A node that cannot write to its disk can sign no handover that lasts, and can keep no vote. So it only sets a label,
 // and the other nodes treat its copies, its votes and its paused VMs like those of a dead node.
 
-// Such a node sets WritesLabel to WritesNothing, and DiskLabel to a DiskTrouble. Older nodes set only the former.
-const (
-	WritesLabel   = "formd.writes"
-	WritesNothing = "no"
-	DiskLabel     = "formd.disk"
-)
-
-// DiskTrouble tells why a node cannot write to its disk. It follows the words "its disk is".
-type DiskTrouble string
-
-// The troubles of a disk.
-const (
-	DiskFull       DiskTrouble = "full"
-	DiskReadOnly   DiskTrouble = "read-only"
-	DiskFailing    DiskTrouble = "failing"
-	DiskHung       DiskTrouble = "hung"
-	DiskUnwritable DiskTrouble = "unwritable" // for an unknown cause
-)
-
-// Unwritable reports whether a node with these labels cannot write to its disk.
-func Unwritable(labels map[string]string) bool { return labels[WritesLabel] == WritesNothing }
-
-// DescribeUnwritable returns the words that follow the name of an Unwritable node.
-func DescribeUnwritable(labels map[string]string) string {
-	if t := DiskTrouble(labels[DiskLabel]); slices.Contains([]DiskTrouble{DiskFull, DiskReadOnly, DiskFailing, DiskHung}, t) {
-		return "cannot write to its disk, which is " + string(t)
-	}
-	return "cannot write to its disk"
-}
-
 func (w World) isUnwritable(k stmt.Key) bool {
 	n := w.nodeRecord(k)
-	return n != nil && Unwritable(n.Labels)
+	return n != nil && nodelabel.Unwritable(n.Labels)
 }
 
 // isOut reports whether a node can neither vote nor follow a holder.
@@ -53,7 +24,7 @@ func (w World) isOut(k stmt.Key) bool { return w.isAbsent(k) || w.isUnwritable(k
 // whyOut returns the words that follow the name of a node that isOut.
 func (w World) whyOut(k stmt.Key) string {
 	if w.isUnwritable(k) {
-		return DescribeUnwritable(w.nodeRecord(k).Labels)
+		return nodelabel.DescribeUnwritable(w.nodeRecord(k).Labels)
 	}
 	return "does not answer"
 }

@@ -6,11 +6,12 @@ import (
 
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/appspec"
+	"github.com/formthefog/formation/crdt/nodelabel"
 	"github.com/formthefog/formation/crdt/place"
 )
 
 func (c *copySwarm) fillDisk(id int) {
-	c.node(id).Labels[WritesLabel], c.node(id).Labels[DiskLabel] = WritesNothing, string(DiskFull)
+	c.node(id).Labels[nodelabel.Writes], c.node(id).Labels[nodelabel.Disk] = nodelabel.WritesNothing, string(nodelabel.DiskFull)
 }
 
 func TestAHolderThatCannotWriteIsLeftLikeADeadOne(t *testing.T) {
@@ -94,7 +95,7 @@ func TestAFormerHolderThatCannotPutItsDisksAwayGivesItsClaimUp(t *testing.T) {
 		c.fillDisk(1)
 		c.record(db0, 2, 2, 3)
 		c.step(c.key(2), c.hosts[2])
-		c.hosts[1].vms[VMID("db", 0)] = VMStatus{Phase: phase}
+		c.hosts[1].vms[appspec.VMID("db", 0)] = VMStatus{Phase: phase}
 		c.step(c.key(1), c.hosts[1])
 		if len(c.hosts[1].out.Claims) != claims {
 			t.Errorf("while its VM is %s, it has the claims %v", phase, c.hosts[1].out.Claims)
@@ -114,7 +115,7 @@ func TestAShipWaitsForNoStandbyThatCannotWrite(t *testing.T) {
 func TestAHolderThatBecomesAWitnessHandsItsReplicaOver(t *testing.T) {
 	c := newCopySwarm(t, 3)
 	c.start(2, 3)
-	c.node(1).Labels[WitnessLabel], c.node(1).Total = WitnessVotes, crdt.Resources{}
+	c.node(1).Labels[nodelabel.Witness], c.node(1).Total = nodelabel.WitnessVotes, crdt.Resources{}
 	c.pass(0)
 	if got := targetOf(c.hosts[1].out.Claims[0].Copy); got != c.key(2) {
 		t.Errorf("the replica does not move to n2: %s", c)

@@ -8,6 +8,7 @@ import (
 
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/appspec"
+	"github.com/formthefog/formation/crdt/nodelabel"
 	"github.com/formthefog/formation/crdt/place"
 	"github.com/formthefog/formation/internal/codes"
 )
@@ -314,7 +315,7 @@ func (w World) shortageReason(s *appspec.Spec, nobody string) cause {
 		if j.Reason == "" || j.Reason == reasonNotNamed {
 			continue
 		}
-		if _, refused := RefusalIn(w.nodeRecord(j.Node).Labels, s); refused {
+		if _, refused := nodelabel.RefusalIn(w.nodeRecord(j.Node).Labels, s); refused {
 			code, why = codes.Refused, append([]string{w.nodeName(j.Node) + " " + j.Reason}, why...)
 			continue
 		}
@@ -326,7 +327,7 @@ func (w World) shortageReason(s *appspec.Spec, nobody string) cause {
 			elsewhere = append(elsewhere, text)
 		} else {
 			why = append(why, text)
-			if n != nil && w.isAvailable(n) && (IsShortOfMemory(n.Labels) || used[n.Key].Memory+place.Room(*s).Memory > n.Total.Memory) && code != codes.Refused {
+			if n != nil && w.isAvailable(n) && (nodelabel.IsShortOfMemory(n.Labels) || used[n.Key].Memory+place.Room(*s).Memory > n.Total.Memory) && code != codes.Refused {
 				code = codes.NoMemory
 			}
 		}

@@ -8,6 +8,7 @@ import (
 
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/appspec"
+	"github.com/formthefog/formation/crdt/nodelabel"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/internal/codes"
 )
@@ -52,7 +53,7 @@ func TestStatus(t *testing.T) {
 			w.Nodes = w.Nodes[:1]
 		}, Success, "1 of 2 replicas ready: no other node is available"},
 		{"the other replicas do not fit", []crdt.Claim{claimOf(1, 0, running, true)}, func(w *World, _ *appspec.Spec) {
-			w.Nodes[1].Total.Memory, w.Nodes[2].Labels = 1, map[string]string{AcceptLabel: "keys:"}
+			w.Nodes[1].Total.Memory, w.Nodes[2].Labels = 1, map[string]string{nodelabel.Accept: "keys:"}
 		}, Success, "does not accept this owner's instances"},
 		{"one replica failed and another node can run it", []crdt.Claim{claimOf(1, 0, running, true), claimOf(2, 1, failed, false)}, nil, Pending, "replica 1 waits for a node"},
 		{"failed everywhere", []crdt.Claim{claimOf(1, 0, failed, false), claimOf(2, 1, failed, false), claimOf(3, 0, failed, false)}, func(_ *World, _ *appspec.Spec) {}, Failure, "replica 0 failed: no reason given"},
@@ -117,7 +118,7 @@ func TestStatus(t *testing.T) {
 func TestNobodyClaimsWhatMayNotRun(t *testing.T) {
 	for name, change := range map[string]func(w *World, s *appspec.Spec){
 		"operators": func(w *World, _ *appspec.Spec) { w.MayRun = func(*appspec.Spec, stmt.Key) bool { return false } },
-		"accept":    func(w *World, _ *appspec.Spec) { w.Nodes[0].Labels = map[string]string{AcceptLabel: "keys:"} },
+		"accept":    func(w *World, _ *appspec.Spec) { w.Nodes[0].Labels = map[string]string{nodelabel.Accept: "keys:"} },
 		"memory":    func(_ *World, s *appspec.Spec) { s.MemoryBytes = 3 << 30 },
 		"cpus":      func(_ *World, s *appspec.Spec) { s.VCPU = 3 },
 		"region":    func(_ *World, s *appspec.Spec) { s.Region = "mars" },
@@ -370,7 +371,7 @@ func TestANodeForInvitedOwnersIsNotRankedForPublicMembers(t *testing.T) {
 		named  []stmt.Key
 		want   bool
 	}{{false, nil, true}, {true, nil, false}, {true, []stmt.Key{s.Owner}, true}} {
-		s.OwnerIsPublic, w.Nodes[0].Labels = tc.public, map[string]string{AcceptLabel: AcceptInvitedLabelOf(tc.named)}
+		s.OwnerIsPublic, w.Nodes[0].Labels = tc.public, map[string]string{nodelabel.Accept: nodelabel.AcceptInvitedOf(tc.named)}
 		ranked, why := w.eligibleFilter(s, w.isAvailable)(0), w.ineligibleReason(&w.Nodes[0], s)
 		if ranked != tc.want || (why == "") != tc.want {
 			t.Errorf("%+v: ranked %v, reason %q", tc, ranked, why)

@@ -6,6 +6,7 @@ import (
 
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/appspec"
+	"github.com/formthefog/formation/crdt/nodelabel"
 )
 
 // An instance with one replica has its data on one node. If that node is away for longer than the
@@ -25,13 +26,6 @@ import (
 
 // settleTime is how long a node may be away and still take its replica back.
 const settleTime = time.Hour
-
-// DisksLabel is the node label that tells what happens to disks that are no longer wanted. With
-// DisksKept they are set aside. Older versions lack the label: they wipe disks and never settle.
-const DisksLabel = "formd.disks"
-
-// DisksKept is the value of DisksLabel.
-const DisksKept = "kept"
 
 // hasSingleReplica reports whether all data of an instance is on one node. s must come from
 // activeSpec.
@@ -63,14 +57,14 @@ func generationAbove(c crdt.Claim, later []crdt.Claim) uint64 {
 // shouldTakeBack reports whether this node, which has returned with the instance's data, takes its
 // slot back from the holder.
 func (p *planner) shouldTakeBack(s *appspec.Spec, c, holder crdt.Claim) bool {
-	vm := p.VMs[VMID(c.Instance, c.Slot)]
+	vm := p.VMs[appspec.VMID(c.Instance, c.Slot)]
 	n := p.World.nodeRecord(holder.Node)
 	if !hasSingleReplica(s) || s.Phase == appspec.PhaseStopped || countsVoters(s) && holder.Ready {
 		return false
 	}
-	return (vm.HasVolumes || vm.HasData && vm.Incarnation == Incarnation(s, s.Pack)) &&
+	return (vm.HasVolumes || vm.HasData && vm.Incarnation == appspec.Incarnation(s, s.Pack)) &&
 		c.Generation%2 == 1 && holder.Generation%2 == 0 && holder.Generation < crdt.MaxGeneration &&
-		n != nil && n.Labels[DisksLabel] == DisksKept && p.self != nil && !p.self.Draining && p.World.isNamed(s, p.self)
+		n != nil && n.Labels[nodelabel.Disks] == nodelabel.DisksKept && p.self != nil && !p.self.Draining && p.World.isNamed(s, p.self)
 }
 
 // settleIfServed settles the holder's last published claim if its replica has served under a

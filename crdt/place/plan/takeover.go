@@ -189,7 +189,7 @@ func (p *planner) newClaim(s *appspec.Spec, claims []crdt.Claim, slot int) crdt.
 func (p *planner) startClaim(s *appspec.Spec, claims []crdt.Claim, c crdt.Claim) {
 	need, slot := keptRoom(s), c.Slot
 	p.ownUsage = addResources(p.ownUsage, need)
-	p.reserve(VMID(s.ID, slot), need)
+	p.reserve(appspec.VMID(s.ID, slot), need)
 	delete(p.out.Timers.Empty, Slot{s.ID, slot})
 	delete(p.out.Timers.Failed, Slot{s.ID, slot})
 	p.planVM(s, claims, c)

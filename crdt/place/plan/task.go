@@ -3,6 +3,7 @@ package plan
 import (
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/appspec"
+	"github.com/formthefog/formation/crdt/nodelabel"
 	"github.com/formthefog/formation/internal/codes"
 )
 
@@ -12,7 +13,7 @@ import (
 // owner stops it, and its stopped VM keeps the volumes for the next build. endAbandonedTask reports
 // whether the claim needs no further planning.
 func (p *planner) endAbandonedTask(s *appspec.Spec, c crdt.Claim) bool {
-	if s.Labels[TasksLabel] != TasksRun {
+	if s.Labels[nodelabel.Tasks] != nodelabel.TasksRun {
 		return false
 	}
 	if hasVolumes(s) && s.Phase == appspec.PhaseStopped {
@@ -25,7 +26,7 @@ func (p *planner) endAbandonedTask(s *appspec.Spec, c crdt.Claim) bool {
 	if c.SpecGeneration < s.Generation || c.Why().Code != codes.TaskAbandoned {
 		return false
 	}
-	if vm, exists := p.VMs[VMID(c.Instance, c.Slot)]; exists && hasVolumes(s) {
+	if vm, exists := p.VMs[appspec.VMID(c.Instance, c.Slot)]; exists && hasVolumes(s) {
 		p.keep[c.Pack] = true
 		p.out.VMs = append(p.out.VMs, unchangedVM(c, vm, false))
 	}

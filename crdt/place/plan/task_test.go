@@ -6,6 +6,7 @@ import (
 
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/appspec"
+	"github.com/formthefog/formation/crdt/nodelabel"
 	"github.com/formthefog/formation/internal/codes"
 )
 
@@ -19,7 +20,7 @@ func reportOnly(labels map[string]string, phase VMPhase, code codes.Code) (c *cl
 	c.change("a", "labels", func(s *appspec.Spec) { s.Labels = labels })
 	c.run(time.Minute)
 	host = c.node(c.holder("a", 0))
-	host.vms[VMID("a", 0)].report = func(s *VMStatus) {
+	host.vms[appspec.VMID("a", 0)].report = func(s *VMStatus) {
 		s.Phase, s.Ready, s.Why.Code, s.Reason = phase, phase == VMRunning, code, "so it is"
 	}
 	c.run(2 * time.Minute)
@@ -34,7 +35,7 @@ func (c *cluster) countVMs() (n int) {
 }
 
 func TestAbandonedTaskFreesItsVMUntilItIsReused(t *testing.T) {
-	c, host := reportOnly(map[string]string{TasksLabel: TasksRun}, VMRunning, codes.TaskAbandoned)
+	c, host := reportOnly(map[string]string{nodelabel.Tasks: nodelabel.TasksRun}, VMRunning, codes.TaskAbandoned)
 	claim, used := host.claims[Slot{"a", 0}], c.world(host).Used(host.key)
 	if c.countVMs() != 0 || used != (crdt.Resources{}) || claim.Why().Code != codes.TaskAbandoned {
 		t.Fatalf("%d VMs, %+v in use, claim %+v\n%s", c.countVMs(), used, claim, c.log.String())
@@ -64,8 +65,8 @@ func TestSwitchedOffReplicaKeepsItsSlotAndDisk(t *testing.T) {
 func TestAnIdleBuilderKeepsItsVolumesAndNoMemory(t *testing.T) {
 	for name, code := range map[string]codes.Code{"its form was killed": codes.TaskAbandoned, "its form stopped it": ""} {
 		t.Run(name, func(t *testing.T) {
-			c, host := reportOnly(map[string]string{TasksLabel: TasksRun, VolumesLabel: VolumesKept}, VMRunning, code)
-			host.vms[VMID("a", 0)].report = nil
+			c, host := reportOnly(map[string]string{nodelabel.Tasks: nodelabel.TasksRun, nodelabel.Volumes: nodelabel.VolumesKept}, VMRunning, code)
+			host.vms[appspec.VMID("a", 0)].report = nil
 			if code == "" {
 				c.change("a", "stops", func(s *appspec.Spec) { s.Phase = appspec.PhaseStopped })
 			}

@@ -3,10 +3,8 @@ package plan
 import (
 	"cmp"
 	"crypto/sha256"
-	"encoding/base32"
 	"encoding/binary"
 	"fmt"
-	"strconv"
 	"strings"
 	"time"
 
@@ -15,31 +13,6 @@ import (
 	"github.com/formthefog/formation/crdt/place"
 	"github.com/formthefog/formation/internal/codes"
 )
-
-// VMID is the host-unique name of a replica's VM.
-func VMID(instance string, slot int) string { return instance + "-" + strconv.Itoa(slot) }
-
-var lowerBase32 = base32.NewEncoding("abcdefghijklmnopqrstuvwxyz234567").WithPadding(base32.NoPadding)
-
-// Incarnation returns the name of each replica's disk, as a DNS label. Normally this is the name in
-// the spec. If an older form, which does not know that name, asks for an empty disk, a new name is
-// derived from it. If the spec has no name, the name is derived from the pack and the disk size.
-func Incarnation(s *appspec.Spec, pack string) string {
-	name, recreated := s.DiskName()
-	switch {
-	case name == "":
-		return diskName("%s\x00%d\x00%d", pack, s.DiskBytes, s.Recreate)
-	case recreated > 0:
-		return diskName("%s\x00%d", name, s.Recreate)
-	}
-	return name
-}
-
-func diskName(format string, args ...any) string {
-	h := sha256.New()
-	fmt.Fprintf(h, format, args...)
-	return lowerBase32.EncodeToString(h.Sum(nil)[:10])
-}
 
 // RestartToken changes when a replica must boot again with its disk.
 func RestartToken(s *appspec.Spec) uint64 {
@@ -77,7 +50,7 @@ func SettingsToken(s *appspec.Spec) uint64 {
 
 // planRelease is planVM for the release of s, whatever its fallback.
 func (p *planner) planRelease(s *appspec.Spec, claims []crdt.Claim, c crdt.Claim) bool {
-	id := VMID(c.Instance, c.Slot)
+	id := appspec.VMID(c.Instance, c.Slot)
 	vm, exists := p.VMs[id]
 	p.keep[c.Pack], p.keep[s.Pack] = true, true
 	if s.Phase == appspec.PhaseStopped {
@@ -94,7 +67,7 @@ func (p *planner) planRelease(s *appspec.Spec, claims []crdt.Claim, c crdt.Claim
 		}
 		return true
 	}
-	incarnation, restart := Incarnation(s, s.Pack), RestartToken(s)
+	incarnation, restart := appspec.Incarnation(s, s.Pack), RestartToken(s)
 	current := exists && vm.Incarnation == incarnation && vm.Restart == restart
 	if s.Partition == appspec.PartitionFence {
 		p.raiseGeneration(s, claims, &c)
@@ -215,8 +188,8 @@ func (p *planner) isRolloutTurn(s *appspec.Spec, claims []crdt.Claim, c crdt.Cla
 // wantedVM returns the VM that runs the release of s in the replica of c.
 func wantedVM(s *appspec.Spec, c crdt.Claim) VM {
 	return VM{
-		ID: VMID(c.Instance, c.Slot), Slot: Slot{c.Instance, c.Slot}, Pack: s.Pack, Run: true,
-		Incarnation: Incarnation(s, s.Pack), Restart: RestartToken(s), Fenced: s.Partition == appspec.PartitionFence, Copied: s.HasCopies(),
+		ID: appspec.VMID(c.Instance, c.Slot), Slot: Slot{c.Instance, c.Slot}, Pack: s.Pack, Run: true,
+		Incarnation: appspec.Incarnation(s, s.Pack), Restart: RestartToken(s), Fenced: s.Partition == appspec.PartitionFence, Copied: s.HasCopies(),
 		NeedsRestore: replacesLostData(s, c),
 	}
 }
@@ -224,7 +197,7 @@ func wantedVM(s *appspec.Spec, c crdt.Claim) VM {
 // unchangedVM returns the VM of c as it was last defined, running or not.
 func unchangedVM(c crdt.Claim, vm VMStatus, run bool) VM {
 	return VM{
-		ID: VMID(c.Instance, c.Slot), Slot: Slot{c.Instance, c.Slot}, Pack: c.Pack, Run: run,
+		ID: appspec.VMID(c.Instance, c.Slot), Slot: Slot{c.Instance, c.Slot}, Pack: c.Pack, Run: run,
 		Incarnation: vm.Incarnation, Restart: vm.Restart, Keep: true,
 	}
 }
@@ -302,7 +275,7 @@ func (p *planner) observeVM(c *crdt.Claim, vm VMStatus) {
 	c.Written = vm.Written
 	observeMesh(c, vm)
 	if vm.Phase == VMLaunching && vm.StartedAt != 0 && !vm.Booted {
-		boot := Boot{VMID(c.Instance, c.Slot), vm.StartedAt}
+		boot := Boot{appspec.VMID(c.Instance, c.Slot), vm.StartedAt}
 		end := firstSeen(p.Timers.Boots, p.out.Timers.Boots, boot, p.Now) + bootLimit
 		if p.isDue(end) {
 			c.Phase = failurePhase(vm)

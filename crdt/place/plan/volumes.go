@@ -5,36 +5,29 @@ import (
 
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/appspec"
+	"github.com/formthefog/formation/crdt/nodelabel"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/internal/codes"
 )
-
-// VolumesLabel is the node label that tells what happens to volumes. With VolumesKept they survive
-// a change of disk. The spec of an instance with volumes requires the label. So no older version
-// runs it and puts its data on a disk that the next release replaces.
-const VolumesLabel = "formd.volumes"
-
-// VolumesKept is the value of VolumesLabel.
-const VolumesKept = "kept"
 
 // A replica whose volumes, or whose data on its disk, have no copies stays on its node. It moves neither to a better node
 // nor in a drain. While its node does not answer, the replica waits, and no node starts it
 // empty. That happens only once the node is removed from the network. A replica that should have
 // copies waits in the same way until its node has begun the copying, and also after that node's removal.
 
-func hasVolumes(s *appspec.Spec) bool { return s.Labels[VolumesLabel] == VolumesKept }
+func hasVolumes(s *appspec.Spec) bool { return s.Labels[nodelabel.Volumes] == nodelabel.VolumesKept }
 
 // taskVariable is guestwire.TaskVariable, which the core cannot import.
 const taskVariable = "FORMATION_TASK"
 
 // IsSandbox reports whether the labels and variables of a spec are those of a sandbox.
 func IsSandbox(labels, env map[string]string) bool {
-	return labels[TasksLabel] == TasksRun && env[taskVariable] == "" && labels[VolumesLabel] == ""
+	return labels[nodelabel.Tasks] == nodelabel.TasksRun && env[taskVariable] == "" && labels[nodelabel.Volumes] == ""
 }
 
 // KeepsData reports whether a replica must not start afresh elsewhere: it has volumes, or is a sandbox, whose disk counts as one.
 func KeepsData(labels, env map[string]string) bool {
-	return labels[VolumesLabel] == VolumesKept || IsSandbox(labels, env)
+	return labels[nodelabel.Volumes] == nodelabel.VolumesKept || IsSandbox(labels, env)
 }
 
 func hasWrittenData(c crdt.Claim) bool { return c.Written == codes.WrittenData }
@@ -45,7 +38,7 @@ func (w World) isPinnedByVolumes(s *appspec.Spec, c crdt.Claim) bool {
 		return false
 	}
 	n := w.nodeRecord(c.Node)
-	return n != nil && (n.Labels[VolumesLabel] == VolumesKept || s.HasCopies()) && w.MayRun(s, n.Key)
+	return n != nil && (n.Labels[nodelabel.Volumes] == nodelabel.VolumesKept || s.HasCopies()) && w.MayRun(s, n.Key)
 }
 
 // hasStarted reports whether the VM of a claim exists, and may have written to its disks.

@@ -8,16 +8,17 @@ import (
 
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/appspec"
+	"github.com/formthefog/formation/crdt/nodelabel"
 	"github.com/formthefog/formation/internal/testing/testtier"
 )
 
 func withVolumes(nodes, replicas int) *cluster {
 	c := newCluster(nodes)
 	for _, n := range c.nodes {
-		n.reg.Labels = map[string]string{DisksLabel: DisksKept, VolumesLabel: VolumesKept}
+		n.reg.Labels = map[string]string{nodelabel.Disks: nodelabel.DisksKept, nodelabel.Volumes: nodelabel.VolumesKept}
 	}
 	c.ship("db", replicas, "p")
-	c.change("db", "has volumes", func(s *appspec.Spec) { s.Labels = map[string]string{VolumesLabel: VolumesKept} })
+	c.change("db", "has volumes", func(s *appspec.Spec) { s.Labels = map[string]string{nodelabel.Volumes: nodelabel.VolumesKept} })
 	c.run(time.Minute)
 	return c
 }
@@ -103,10 +104,10 @@ func TestForgottenNodeHasNoVolumes(t *testing.T) {
 func TestSandboxStaysWithItsFiles(t *testing.T) {
 	c := newCluster(3)
 	for _, n := range c.nodes {
-		n.reg.Labels = map[string]string{DisksLabel: DisksKept, VolumesLabel: VolumesKept, TasksLabel: TasksRun}
+		n.reg.Labels = map[string]string{nodelabel.Disks: nodelabel.DisksKept, nodelabel.Volumes: nodelabel.VolumesKept, nodelabel.Tasks: nodelabel.TasksRun}
 	}
 	c.ship("box", 1, "p")
-	c.change("box", "is a sandbox", func(s *appspec.Spec) { s.Labels = map[string]string{TasksLabel: TasksRun} })
+	c.change("box", "is a sandbox", func(s *appspec.Spec) { s.Labels = map[string]string{nodelabel.Tasks: nodelabel.TasksRun} })
 	c.run(time.Minute)
 	home := c.holder("box", 0)
 	expect := func(when string, node int) {

@@ -8,8 +8,10 @@ import (
 
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/appspec"
+	"github.com/formthefog/formation/crdt/nodelabel"
 	"github.com/formthefog/formation/crdt/place"
 	"github.com/formthefog/formation/crdt/stmt"
+	"github.com/formthefog/formation/internal/lists"
 )
 
 // World is the part of a view that planning depends on, plus the results of this node's probes.
@@ -185,16 +187,16 @@ func (w World) ineligibleReason(n *crdt.Node, s *appspec.Spec) string {
 	if !w.isNamed(s, n) {
 		return reasonLeaves
 	}
-	if s.Labels[HostsLabel] != "" && n.Labels[HostsLabel] == "" {
+	if s.Labels[nodelabel.Hosts] != "" && n.Labels[nodelabel.Hosts] == "" {
 		return "runs a formd that is too old for named hosts"
 	}
-	if why, refused := RefusalIn(n.Labels, s); refused {
+	if why, refused := nodelabel.RefusalIn(n.Labels, s); refused {
 		return "refuses it" + withSeparator(": ", why)
 	}
-	if !acceptsOwnerOf(n.Labels[AcceptLabel], s) {
+	if !nodelabel.AcceptsOwnerOf(n.Labels[nodelabel.Accept], s) {
 		return "does not accept this owner's instances"
 	}
-	if IsWitness(n.Labels) {
+	if nodelabel.IsWitness(n.Labels) {
 		return "is a witness, which only votes"
 	}
 	if why := hardwareReason(n, s); why != "" {
@@ -227,4 +229,9 @@ func unsupportedReason(s *appspec.Spec) string {
 		return "its owner has a fence, which a confidential instance cannot have"
 	}
 	return contractRefusal(s)
+}
+
+// countHosts returns the number of nodes that are no witnesses.
+func (w World) countHosts() int {
+	return lists.Count(w.Nodes, func(n crdt.Node) bool { return !nodelabel.IsWitness(n.Labels) })
 }

@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/formthefog/formation/crdt/appspec"
+	"github.com/formthefog/formation/crdt/nodelabel"
 	"github.com/formthefog/formation/internal/codes"
 )
 
@@ -15,7 +16,7 @@ func withWritten(nodes, replicas int, written codes.Written) *cluster {
 	c := newCluster(nodes)
 	c.tick, c.hysteresis = time.Second, 20*time.Second
 	for _, n := range c.nodes {
-		n.reg.Labels = map[string]string{DisksLabel: DisksKept, VolumesLabel: VolumesKept, CopiesLabel: CopiesKept}
+		n.reg.Labels = map[string]string{nodelabel.Disks: nodelabel.DisksKept, nodelabel.Volumes: nodelabel.VolumesKept, nodelabel.Copies: nodelabel.CopiesKept}
 	}
 	c.ship("db", replicas, "p")
 	c.run(time.Minute)
@@ -104,7 +105,7 @@ func TestFirstDataDuringAMoveKeepsTheReplica(t *testing.T) {
 				before, hasFound := c.serving("db"), false
 				for slot, id := range before {
 					home, written := c.node(id), codes.WrittenNothing
-					home.vms[VMID("db", slot)].report = func(s *VMStatus) {
+					home.vms[appspec.VMID("db", slot)].report = func(s *VMStatus) {
 						isClaimed := slices.ContainsFunc(c.nodes, func(n *simNode) bool { return n != home && n.claims[Slot{"db", slot}].Phase != "" })
 						if k.atStop && s.Phase == VMStopped || !k.atStop && isClaimed {
 							written, hasFound = codes.WrittenData, true

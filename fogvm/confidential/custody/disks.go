@@ -12,7 +12,6 @@ import (
 
 	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/instancekey"
-	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/crdt/stmt"
 )
 
@@ -74,7 +73,7 @@ func (u *Unlocked) useOf(role DiskRole) diskUse {
 	if role != RootDisk {
 		return diskUse{}
 	}
-	return diskUse{sha256.Sum256([]byte(plan.Incarnation(&u.Spec, u.Spec.Pack))), u.Spec.Grant.Slot(u.Launch.Slot).Rewinds}
+	return diskUse{sha256.Sum256([]byte(appspec.Incarnation(&u.Spec, u.Spec.Pack))), u.Spec.Grant.Slot(u.Launch.Slot).Rewinds}
 }
 
 // SealHeader encrypts a header for one disk of the replica's slot.

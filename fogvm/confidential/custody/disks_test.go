@@ -6,7 +6,6 @@ import (
 
 	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/instancekey"
-	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/fogvm/confidential/custody"
 	. "github.com/formthefog/formation/fogvm/confidential/custody/custodytest"
@@ -168,7 +167,7 @@ func TestADiscardedRootDiskComesBackOnlyIfTheOwnerAsks(t *testing.T) {
 	w := New(t, run.ConfidentialOn)
 	w.Change(func(s *appspec.Spec) { s.NameDisk("first"); s.Recreate++; s.Grant = custody.Rewind(s.Grant, 0) })
 	_, u := startReplica(w, 0)
-	name, header := plan.Incarnation(&u.Spec, u.Spec.Pack), custody.NewDiskHeader()
+	name, header := appspec.Incarnation(&u.Spec, u.Spec.Pack), custody.NewDiskHeader()
 	root, volumes := u.SealHeader(header, custody.RootDisk), u.SealHeader(header, custody.VolumesDisk)
 	for _, step := range []struct {
 		name      string

@@ -19,7 +19,7 @@ import (
 	"github.com/formthefog/formation/store/run"
 )
 
-// volumesLabel is plan.VolumesLabel. Guests do not link that package.
+// volumesLabel is nodelabel.Volumes. Guests do not link that package.
 const volumesLabel = "formd.volumes"
 
 // Of returns the configuration of the guest in a slot. root is the spec's whole pack. The caller adds
@@ -193,7 +193,7 @@ func holdOf(s *appspec.Spec) *guestwire.Hold {
 	return nil
 }
 
-// HeldReason describes an app that is held for some entries of crdt.Spec.HeldFor.
+// HeldReason describes an app that is held for some entries of appspec.Spec.HeldFor.
 func HeldReason(names []string) string {
 	return "its app is held until these secrets are set: " + strings.Join(run.DescribeSecrets(names), ", ")
 }

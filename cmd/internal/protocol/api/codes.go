@@ -5,6 +5,7 @@ import (
 	"slices"
 
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/nodelabel"
 	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/internal/codes"
 )
@@ -14,8 +15,8 @@ func (i Instance) HasCode(c codes.Code) bool {
 	return i.Code == c || slices.ContainsFunc(i.Replicas, func(r Replica) bool { return r.Code == c && r.Live != "dead" })
 }
 
-// Protocol returns the node's protocol number; see plan.Protocol. A brief list of nodes lacks the labels for it.
-func (n Node) Protocol() int { return plan.ProtocolOf(n.Labels, n.Features) }
+// Protocol returns the node's protocol number; see nodelabel.Protocol. A brief list of nodes lacks the labels for it.
+func (n Node) Protocol() int { return nodelabel.ProtocolOf(n.Labels, n.Features) }
 
 // fillCodes adds the codes that an older node leaves out of an answer. Client calls it
 // on everything that it decodes, so its callers never read a text.

@@ -7,6 +7,7 @@ import (
 
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/appspec"
+	"github.com/formthefog/formation/crdt/nodelabel"
 	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/internal/lists"
@@ -48,7 +49,7 @@ type Protection struct {
 	NeedsAcceptLoss bool   `json:"needs_accept_loss"`
 	Text            string `json:"text"`
 	// Successor is the node that the owner's order of a takeover would name. Era and Epoch are that
-	// order's crdt.Takeover.Era and After. Epoch is a string because it exceeds the numbers of JSON.
+	// order's appspec.Takeover.Era and After. Epoch is a string because it exceeds the numbers of JSON.
 	Successor stmt.Key `json:"successor,omitzero"`
 	Era       uint16   `json:"era"`
 	Epoch     uint64   `json:"epoch,string"`
@@ -66,7 +67,7 @@ type Move struct {
 }
 
 // HasCopies reports whether the owner has asked for copies.
-func (i Instance) HasCopies() bool { return i.Spec.Labels[plan.CopiesLabel] == plan.CopiesKept }
+func (i Instance) HasCopies() bool { return i.Spec.Labels[nodelabel.Copies] == nodelabel.CopiesKept }
 
 // ProtectionOf returns the Protection of a slot, if it has one.
 func (i Instance) ProtectionOf(slot int) (Protection, bool) {

@@ -21,7 +21,7 @@ const (
 // Disk describes a disk, a set of volumes or a checkpoint that a node stores for a replica.
 type Disk struct {
 	Slot  int    `json:"slot"`
-	Name  string `json:"name"` // the same for all replicas; see crdt.Spec.NameDisk
+	Name  string `json:"name"` // the same for all replicas; see appspec.Spec.NameDisk
 	State string `json:"state"`
 	Bytes uint64 `json:"size_bytes"`
 	// Used is the number of bytes that files occupy, or 0 if unknown.

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/nodelabel"
 	"github.com/formthefog/formation/crdt/place"
 	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/crdt/stmt"
@@ -65,7 +66,7 @@ func NodeFromRecord(n crdt.Node, network stmt.NetworkID) Node {
 		CPUs: n.Total.CPUs, Memory: n.Total.Memory, Disk: n.Total.Disk,
 		Labels: map[string]string{}, Region: n.Region, Version: n.Version, Accel: n.Accel,
 		Draining: n.Draining, Restarts: n.Restarts, Holds: append([]string{}, n.Holds...),
-		Operator: n.Operator, Operators: []stmt.Key{}, Twin: n.Twin, Features: plan.FeaturesOf(n.Labels), Contact: plan.ContactIn(n.Labels),
+		Operator: n.Operator, Operators: []stmt.Key{}, Twin: n.Twin, Features: nodelabel.FeaturesOf(n.Labels), Contact: nodelabel.ContactIn(n.Labels),
 	}
 	maps.Copy(out.Labels, n.Labels)
 	out.StrangerLimits = strangerLimitsOf(n.Labels)
@@ -81,7 +82,7 @@ func (s *server) describeNode(v *crdt.View, n crdt.Node, self stmt.Key) Node {
 	out.Live, out.Self, out.Instances = s.Placement.Live(n.Key), n.Key == self, len(v.ClaimsBy(n.Key))
 	if out.Self {
 		out.Live = "alive"
-		out.Labels[place.ProtocolLabel] = strconv.Itoa(plan.Protocol) // the record may be from before an upgrade
+		out.Labels[place.ProtocolLabel] = strconv.Itoa(nodelabel.Protocol) // the record may be from before an upgrade
 	}
 	out.Equivocations = []Equivocation{}
 	for _, e := range s.Statements.Equivocations() {
@@ -117,7 +118,7 @@ func (s *server) handleNode(r *http.Request) (any, error) {
 		self.Node = s.describeNode(s.State.View(), n, self.Node.Key)
 		self.Node.Copies, self.Node.Vouches = countStandbyCopies(s.State.View())[n.Key], vouchesByNode(s.State.View(), c.Owner)[n.Key]
 	}
-	self.Node.Features = strings.Split(plan.OwnFeatures, ",") // the record may be missing, or from before an upgrade
+	self.Node.Features = strings.Split(nodelabel.OwnFeatures, ",") // the record may be missing, or from before an upgrade
 	self.LimitedKey = c.Limited
 	if !c.Local && !c.Limited {
 		self.API, self.DataDir = "", ""
@@ -173,8 +174,8 @@ const StateLabel = "formd.state"
 // withoutDetails drops the large parts of a record, which no overview shows. The labels stay if they report trouble, a witness
 // or an older version.
 func withoutDetails(n crdt.Node) crdt.Node {
-	isOlder := place.ProtocolIn(n.Labels) < plan.Protocol
-	if n.Addrs, n.Holds, n.Operators = nil, nil, nil; !isOlder && !plan.Unwritable(n.Labels) && !plan.IsShortOfMemory(n.Labels) && !plan.IsWitness(n.Labels) && n.Labels[StateLabel] == "" {
+	isOlder := place.ProtocolIn(n.Labels) < nodelabel.Protocol
+	if n.Addrs, n.Holds, n.Operators = nil, nil, nil; !isOlder && !nodelabel.Unwritable(n.Labels) && !nodelabel.IsShortOfMemory(n.Labels) && !nodelabel.IsWitness(n.Labels) && n.Labels[StateLabel] == "" {
 		n.Labels = nil
 	}
 	return n
@@ -194,7 +195,7 @@ func (s *server) handleNodeNames(*http.Request) (any, error) {
 // "any" means every owner that the network admits.
 func DescribeAcceptLabel(label string) string {
 	switch keys, listed := strings.CutPrefix(label, "keys:"); {
-	case plan.IsInvitedLabel(label):
+	case nodelabel.AcceptsInvited(label):
 		return "invited"
 	case !listed:
 		return "members"

@@ -6,7 +6,7 @@ import (
 
 	"github.com/formthefog/formation/cmd/internal/protocol/api"
 	"github.com/formthefog/formation/crdt/names"
-	"github.com/formthefog/formation/crdt/place/plan"
+	"github.com/formthefog/formation/crdt/nodelabel"
 	"github.com/formthefog/formation/fogvm/guestwire"
 )
 
@@ -49,5 +49,5 @@ func ListStoppedServices(env map[string]string) []string {
 // instances.
 func TaskOf(env, labels map[string]string) (guestwire.Task, bool) {
 	t, ok := guestwire.ParseTask(env)
-	return t, ok && labels[plan.TasksLabel] == plan.TasksRun
+	return t, ok && labels[nodelabel.Tasks] == nodelabel.TasksRun
 }

@@ -6,12 +6,12 @@ import (
 	"github.com/formthefog/formation/cmd/internal/protocol/api"
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/appspec"
-	"github.com/formthefog/formation/crdt/place/plan"
+	"github.com/formthefog/formation/crdt/nodelabel"
 	"github.com/formthefog/formation/fogvm/guestwire"
 )
 
 // SpecHasVolumes reports whether a spec asks its hosts to keep volumes.
-func SpecHasVolumes(s appspec.Spec) bool { return s.Labels[plan.VolumesLabel] == plan.VolumesKept }
+func SpecHasVolumes(s appspec.Spec) bool { return s.Labels[nodelabel.Volumes] == nodelabel.VolumesKept }
 
 // VolumesVariables make a guest on an older node wait for restored volumes.
 var VolumesVariables = []string{guestwire.VolumesVariable, guestwire.VolumesCommand, guestwire.VolumesSource}
@@ -24,7 +24,7 @@ func WaitsByVariables(s appspec.Spec) bool {
 // HasVolumes reports whether an instance has volumes. The volume of a task does not count, because it is a
 // builder's cache.
 func HasVolumes(i api.Instance) bool {
-	return i.Spec.Labels[plan.TasksLabel] != plan.TasksRun && i.Spec.Labels[plan.VolumesLabel] == plan.VolumesKept
+	return i.Spec.Labels[nodelabel.Tasks] != nodelabel.TasksRun && i.Spec.Labels[nodelabel.Volumes] == nodelabel.VolumesKept
 }
 
 // AwaitsData reports whether a replica belongs to an unfinished restore, and has never run its app.

@@ -11,7 +11,7 @@ import (
 
 	"github.com/formthefog/formation/cmd/internal/protocol/api"
 	"github.com/formthefog/formation/crdt"
-	"github.com/formthefog/formation/crdt/place/plan"
+	"github.com/formthefog/formation/crdt/nodelabel"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/internal/lists"
 )
@@ -91,7 +91,7 @@ func OfNode(severity Severity, kind string, node stmt.Key, names crdt.NodeNames,
 // Find judges the nodes and instances that one node reports, gravest first.
 func Find(nodes []api.Node, list []api.Instance) (found []Finding) {
 	names, seen := NameNodes(nodes), map[string]bool{}
-	hosts := lists.Count(nodes, func(n api.Node) bool { return !plan.IsWitness(n.Labels) })
+	hosts := lists.Count(nodes, func(n api.Node) bool { return !nodelabel.IsWitness(n.Labels) })
 	queue := newTakeoverQueue(list)
 	for _, i := range list {
 		found = append(found, ofStatus(i, queue, names)...)
@@ -111,22 +111,22 @@ func Find(nodes []api.Node, list []api.Instance) (found []Finding) {
 func ofHealth(n api.Node, names crdt.NodeNames) (found []Finding) {
 	if n.Live == "dead" {
 		words := " does not answer"
-		if plan.Unwritable(n.Labels) {
-			words += "; it last reported that it " + plan.DescribeUnwritable(n.Labels)
+		if nodelabel.Unwritable(n.Labels) {
+			words += "; it last reported that it " + nodelabel.DescribeUnwritable(n.Labels)
 		}
 		return []Finding{OfNode(Warning, NodeDead, n.Key, names, words)}
 	}
 	found = ofStateLog(n, names)
-	if n.Version != "" && len(n.Labels) > 0 && plan.ProtocolOf(n.Labels, n.Features) < plan.Protocol { // a brief list has the labels of those
+	if n.Version != "" && len(n.Labels) > 0 && nodelabel.ProtocolOf(n.Labels, n.Features) < nodelabel.Protocol { // a brief list has the labels of those
 		found = append(found, OfNode(Warning, NodeOlder, n.Key, names, " runs an older formd, which gives its packs and the output of crashes to every member"))
 	}
 	if n.Twin != "" {
 		found = append(found, OfNode(Warning, NodeTwin, n.Key, names, " has a twin: two hosts run with its key"))
 	}
-	if plan.Unwritable(n.Labels) {
-		found = append(found, OfNode(Warning, NodeDiskFull, n.Key, names, " "+plan.DescribeUnwritable(n.Labels)))
+	if nodelabel.Unwritable(n.Labels) {
+		found = append(found, OfNode(Warning, NodeDiskFull, n.Key, names, " "+nodelabel.DescribeUnwritable(n.Labels)))
 	}
-	if plan.IsShortOfMemory(n.Labels) {
+	if nodelabel.IsShortOfMemory(n.Labels) {
 		found = append(found, OfNode(Warning, NodeLacksMemory, n.Key, names, " is short of memory, and gets no new replicas"))
 	}
 	return found

@@ -9,7 +9,7 @@ import (
 	"net/url"
 	"strings"
 
-	"github.com/formthefog/formation/cmd/internal/protocol/nodelabel"
+	"github.com/formthefog/formation/crdt/nodelabel"
 	"github.com/formthefog/formation/internal/lists"
 )
 

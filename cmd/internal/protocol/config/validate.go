@@ -13,9 +13,9 @@ import (
 
 	"github.com/libp2p/go-libp2p/core/peer"
 
-	"github.com/formthefog/formation/cmd/internal/protocol/nodelabel"
 	"github.com/formthefog/formation/cmd/internal/protocol/text/settings"
 	"github.com/formthefog/formation/cmd/internal/protocol/wellknown"
+	"github.com/formthefog/formation/crdt/nodelabel"
 	"github.com/formthefog/formation/crdt/stmt"
 )
 

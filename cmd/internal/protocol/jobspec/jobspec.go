@@ -9,7 +9,7 @@ import (
 	"strings"
 
 	"github.com/formthefog/formation/crdt/appspec"
-	"github.com/formthefog/formation/crdt/place/plan"
+	"github.com/formthefog/formation/crdt/nodelabel"
 	"github.com/formthefog/formation/internal/schedule"
 	"github.com/formthefog/formation/store/rootnode"
 	"github.com/formthefog/formation/store/run"
@@ -25,7 +25,7 @@ func Convert(j run.Job, service string) appspec.Job {
 func Replace(s *appspec.Spec, jobs map[string]appspec.Job) {
 	before := s.Jobs
 	s.Jobs, s.Labels = nil, maps.Clone(s.Labels)
-	delete(s.Labels, plan.JobsLabel)
+	delete(s.Labels, nodelabel.Jobs)
 	if len(jobs) == 0 {
 		s.JobsPaused = false
 		return
@@ -41,7 +41,7 @@ func Replace(s *appspec.Spec, jobs map[string]appspec.Job) {
 	if s.Labels == nil {
 		s.Labels = map[string]string{}
 	}
-	s.Labels[plan.JobsLabel] = plan.JobsRun
+	s.Labels[nodelabel.Jobs] = nodelabel.JobsRun
 }
 
 // WithPack returns the jobs of a pack, and those of present that no pack has set.

@@ -6,7 +6,7 @@ import (
 
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/appspec"
-	"github.com/formthefog/formation/crdt/place/plan"
+	"github.com/formthefog/formation/crdt/nodelabel"
 	"github.com/formthefog/formation/crdt/stmt"
 )
 
@@ -52,11 +52,11 @@ func PacksToKeep(v *crdt.View, node stmt.Key, now time.Time) (packs []string) {
 // in the network or by the node's operator, gets them only if the node has room.
 func AwaitedPacks(v *crdt.View, node stmt.Key, hasRoom bool) (packs []string) {
 	self, _ := v.Node(node)
-	reserve, perOwner := plan.LimitsIn(self.Labels)
+	reserve, perOwner := nodelabel.LimitsIn(self.Labels)
 	limitsOthers := reserve.Disk > 0 || perOwner.Disk > 0
 	for _, s := range v.Instances() {
-		_, isRefused := plan.RefusalIn(self.Labels, &s)
-		isLimited := hasLimitedDisk(v, s.Owner) || limitsOthers && !plan.IsOperatorIn(self.Labels, s.Owner)
+		_, isRefused := nodelabel.RefusalIn(self.Labels, &s)
+		isLimited := hasLimitedDisk(v, s.Owner) || limitsOthers && !nodelabel.IsOperatorIn(self.Labels, s.Owner)
 		if !isRefused && (hasRoom || !isLimited) && !hasHostWithPack(v, &s) {
 			packs = append(packs, s.Pack)
 		}

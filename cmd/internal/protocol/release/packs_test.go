@@ -8,7 +8,7 @@ import (
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/authors"
-	"github.com/formthefog/formation/crdt/place/plan"
+	"github.com/formthefog/formation/crdt/nodelabel"
 	"github.com/formthefog/formation/crdt/statesync"
 	"github.com/formthefog/formation/crdt/stmt"
 )
@@ -19,7 +19,7 @@ func TestANodeKeepsThePackOfAnInstanceUntilAHostHasIt(t *testing.T) {
 	self, limit := stmt.KeyOf(key), stmt.Quota{Disk: 1 << 30}
 	for _, c := range []struct {
 		name                     string
-		terms                    plan.Terms
+		terms                    nodelabel.Terms
 		holds                    []string
 		isClaimed, isFull, keeps bool
 	}{
@@ -27,10 +27,10 @@ func TestANodeKeepsThePackOfAnInstanceUntilAHostHasIt(t *testing.T) {
 		{name: "the disk is nearly full", isFull: true, keeps: true},
 		{name: "the host still fetches it", isClaimed: true, keeps: true},
 		{name: "the host has it", isClaimed: true, holds: []string{pack}},
-		{name: "the operator refuses the owner", terms: plan.Terms{Refusals: []plan.Refusal{{Owner: self}}}},
-		{name: "a limited owner", terms: plan.Terms{PerOwner: limit}, keeps: true},
-		{name: "a limited owner on a nearly full disk", terms: plan.Terms{PerOwner: limit}, isFull: true},
-		{name: "an operator on a nearly full disk", terms: plan.Terms{PerOwner: limit, Operators: []stmt.Key{self}}, isFull: true, keeps: true},
+		{name: "the operator refuses the owner", terms: nodelabel.Terms{Refusals: []nodelabel.Refusal{{Owner: self}}}},
+		{name: "a limited owner", terms: nodelabel.Terms{PerOwner: limit}, keeps: true},
+		{name: "a limited owner on a nearly full disk", terms: nodelabel.Terms{PerOwner: limit}, isFull: true},
+		{name: "an operator on a nearly full disk", terms: nodelabel.Terms{PerOwner: limit, Operators: []stmt.Key{self}}, isFull: true, keeps: true},
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			must := func(err error) {

@@ -11,8 +11,8 @@ import (
 	"github.com/formthefog/formation/cmd/internal/protocol/jobspec"
 	"github.com/formthefog/formation/cmd/internal/protocol/sitepass"
 	"github.com/formthefog/formation/crdt/appspec"
+	"github.com/formthefog/formation/crdt/nodelabel"
 	"github.com/formthefog/formation/crdt/place"
-	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/fogvm/guestwire"
 	"github.com/formthefog/formation/internal/domain"
 	"github.com/formthefog/formation/internal/lists"
@@ -68,7 +68,7 @@ func WithoutOrders(s appspec.Spec) appspec.Spec {
 	return appspec.Spec{
 		Settings: s.Settings, Policy: s.Policy, Jobs: s.Jobs, Domains: s.Domains,
 		Env:    selectEntries(s.Env, isReleaseVariable),
-		Labels: selectEntries(s.Labels, func(name, _ string) bool { return name != plan.RestoresLabel }),
+		Labels: selectEntries(s.Labels, func(name, _ string) bool { return name != nodelabel.Restores }),
 	}
 }
 
@@ -78,7 +78,7 @@ func AddedDomains(s appspec.Spec) []domain.Rule {
 }
 
 // DiskOf returns the name of the disk that a spec's replicas use.
-func DiskOf(s appspec.Spec) string { return plan.Incarnation(&s, s.Pack) }
+func DiskOf(s appspec.Spec) string { return appspec.Incarnation(&s, s.Pack) }
 
 // IsAppSecret is false for a site's password and the schedule of backups, which hold for all releases.
 func IsAppSecret(name string) bool {
@@ -96,7 +96,7 @@ func isReleaseVariable(name, _ string) bool {
 
 func isReleaseLabel(name, _ string) bool {
 	switch name {
-	case plan.VolumesLabel, plan.ImagesLabel, plan.MountsLabel, plan.ServicesLabel, place.ArchLabel:
+	case nodelabel.Volumes, nodelabel.Images, nodelabel.Mounts, nodelabel.Services, place.ArchLabel:
 		return true
 	}
 	return false

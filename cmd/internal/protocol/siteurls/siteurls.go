@@ -15,11 +15,10 @@ import (
 	manet "github.com/multiformats/go-multiaddr/net"
 
 	"github.com/formthefog/formation/cmd/internal/protocol/api"
-	"github.com/formthefog/formation/cmd/internal/protocol/nodelabel"
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/names"
-	"github.com/formthefog/formation/crdt/place/plan"
+	"github.com/formthefog/formation/crdt/nodelabel"
 	"github.com/formthefog/formation/crdt/reach"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/internal/domain"
@@ -127,7 +126,7 @@ func OfSpecs(instances func() []appspec.Spec, nodes []crdt.Node, zone string) ma
 		site, ports := wanted.uncontestedRoutes(&specs[i])
 		by := map[string]*api.PublicURL{}
 		for _, f := range fronts {
-			if !plan.ServesSite(f.labels, &specs[i]) {
+			if !nodelabel.ServesSite(f.labels, &specs[i]) {
 				continue
 			}
 			for _, u := range f.instanceURLs(&specs[i], site, ports, zone) {

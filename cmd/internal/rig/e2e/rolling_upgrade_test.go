@@ -9,8 +9,8 @@ import (
 	"testing"
 
 	"github.com/formthefog/formation/cmd/internal/protocol/api"
+	"github.com/formthefog/formation/crdt/nodelabel"
 	"github.com/formthefog/formation/crdt/place"
-	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/internal/testing/testtier"
 )
 
@@ -72,7 +72,7 @@ func TestE2ERollingUpgrade(t *testing.T) {
 		newForm.writeRow("app", "saved")
 		newForm.with("daisy").must("ship", s.packs["second"], "--name", "app", "--env", "COLOUR=blue", "--secret-env", "TOKEN", "--wait")
 		newForm.wantRow("app", "volumes", "saved")
-		if needs := place.ProtocolIn(newForm.instance("app").Spec.Labels); needs != plan.Protocol {
+		if needs := place.ProtocolIn(newForm.instance("app").Spec.Labels); needs != nodelabel.Protocol {
 			t.Errorf("the release needs protocol %d", needs)
 		}
 		newForm.must("rollback", "app", "--wait")

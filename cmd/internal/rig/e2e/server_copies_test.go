@@ -14,7 +14,7 @@ import (
 	"time"
 
 	"github.com/formthefog/formation/cmd/internal/owner/conn/client"
-	"github.com/formthefog/formation/crdt/place/plan"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/internal/testing/imagetest"
 	"github.com/formthefog/formation/internal/testing/testtier"
 )
@@ -83,7 +83,7 @@ func TestE2EServerCopies(t *testing.T) {
 	u.must("manage", "disk", "erase", "box2")
 
 	sh("box", fill+remove)
-	vm := plan.VMID(u.instance("box").ID, 0)
+	vm := appspec.VMID(u.instance("box").ID, 0)
 	f.eventually(5*time.Minute, "the node to get the space back", func() error {
 		for _, dir := range []string{vm, ".volumes/" + vm} {
 			info := imagetest.Must(os.Stat(filepath.Join(f.nodes[0].dir, "data", "vms", dir, "disk.raw")))

@@ -16,7 +16,7 @@ import (
 
 	"github.com/formthefog/formation/cmd/internal/node/replicas/reconcile"
 	"github.com/formthefog/formation/crdt"
-	"github.com/formthefog/formation/crdt/place/plan"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/reach"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/fogvm/guestwire"
@@ -146,7 +146,7 @@ func (s *guestStations) runningGuests(v *crdt.View) map[string]meshGuest {
 	if v != s.synced.view {
 		s.claims = map[string]crdt.Claim{}
 		for _, c := range v.ClaimsBy(s.self) {
-			s.claims[plan.VMID(c.Instance, c.Slot)] = c
+			s.claims[appspec.VMID(c.Instance, c.Slot)] = c
 		}
 	}
 	out := map[string]meshGuest{}

@@ -21,7 +21,6 @@ import (
 	"github.com/formthefog/formation/cmd/internal/node/self/nodetest"
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/appspec"
-	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/crdt/statesync"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/fogvm/guestwire"
@@ -129,7 +128,7 @@ func (h *hosted) claim(slots ...int) {
 	var vms []vmhost.VM
 	var claims []crdt.Claim
 	for _, slot := range slots {
-		vms = append(vms, vmhost.VM{ID: plan.VMID(h.id, slot), Incarnation: "1", Run: true, Kernel: "k", Initrd: "i", Lowers: []string{"l"},
+		vms = append(vms, vmhost.VM{ID: appspec.VMID(h.id, slot), Incarnation: "1", Run: true, Kernel: "k", Initrd: "i", Lowers: []string{"l"},
 			VCPU: 1, MemoryBytes: 512 << 20, DiskBytes: 1 << 30, Guest: guestwire.Config{Mesh: &guestwire.MeshConfig{}}})
 		claims = append(claims, crdt.Claim{Instance: h.id, Owner: stmt.KeyOf(seedKey(9)), Slot: slot, Phase: crdt.ClaimRunning, MeshKey: "x"})
 	}
@@ -181,7 +180,7 @@ func (h *hosted) behind() (map[string]carrier.Station, []peer.ID) {
 
 func TestGuestsAreStations(t *testing.T) {
 	h := newHosted(t)
-	vm := plan.VMID(h.id, 0)
+	vm := appspec.VMID(h.id, 0)
 	at, node := netip.MustParseAddrPort("203.0.113.9:4242"), netip.MustParseAddrPort("192.0.2.1:1")
 	lan := wgtest.NewWire(func(b []byte, _, _ netip.AddrPort) bool {
 		if stations, _ := h.behind(); stations[vm].Deliver != nil {
@@ -242,7 +241,7 @@ func TestGuestsAreStations(t *testing.T) {
 // A guest gets no location for a dead host, but still receives that host's datagrams.
 func TestDeadHostsAreNotLocated(t *testing.T) {
 	h := newHosted(t)
-	vm := plan.VMID(h.id, 0)
+	vm := appspec.VMID(h.id, 0)
 	far := h.claimElsewhere(2, 1, wgtypes.Key{2})
 	h.claim(0)
 	testwait.UntilNil(t, 20*time.Second, "the guest has a key", func() error {

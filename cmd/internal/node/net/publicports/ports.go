@@ -22,7 +22,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/protocol/api"
 	"github.com/formthefog/formation/cmd/internal/protocol/sitepass"
 	"github.com/formthefog/formation/crdt"
-	"github.com/formthefog/formation/crdt/place/plan"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/reach"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/fogvm/vmhost"
@@ -79,7 +79,7 @@ func (p *Ports) dialPort(ctx context.Context, r api.PublicRequest) (net.Conn, er
 	if !slices.Contains(reach.IngressPorts(&spec), port) && !slices.Contains(reach.IngressPorts(&served), port) {
 		return nil, api.Problemf(api.ExitNotAllowed, "%s does not expose %d/%s as public", spec.Name, r.Port, r.Proto)
 	}
-	id := plan.VMID(r.Instance, r.Slot)
+	id := appspec.VMID(r.Instance, r.Slot)
 	if !slices.ContainsFunc(p.cfg.VMs.List(), func(s vmhost.Status) bool { return s.ID == id }) {
 		return nil, api.Problemf(api.ExitNotFound, "replica %d of %s does not run on this node", r.Slot, spec.Name)
 	}

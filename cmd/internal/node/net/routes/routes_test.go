@@ -7,11 +7,11 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/formthefog/formation/cmd/internal/protocol/nodelabel"
 	"github.com/formthefog/formation/cmd/internal/protocol/siteurls"
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/names"
+	"github.com/formthefog/formation/crdt/nodelabel"
 	"github.com/formthefog/formation/crdt/reach"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/wg/ingress"

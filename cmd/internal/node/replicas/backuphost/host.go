@@ -28,6 +28,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/protocol/sitepass"
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/appspec"
+	"github.com/formthefog/formation/crdt/nodelabel"
 	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/crdt/reach"
 	"github.com/formthefog/formation/crdt/statesync"
@@ -162,7 +163,7 @@ func savesDisks(v *crdt.View, s appspec.Spec) bool {
 }
 
 func hasOnlySettings(v *crdt.View, s appspec.Spec) bool {
-	return s.Labels[plan.VolumesLabel] == "" && !savesDisks(v, s)
+	return s.Labels[nodelabel.Volumes] == "" && !savesDisks(v, s)
 }
 
 // CheckpointNames implements backupjobs.Host.

@@ -17,7 +17,7 @@ import (
 	"time"
 
 	"github.com/formthefog/formation/cmd/internal/protocol/api"
-	"github.com/formthefog/formation/crdt/place/plan"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/fogvm/vmhost"
 )
@@ -85,7 +85,7 @@ func (g Service) Disks(instance string) []api.Disk {
 		}
 	}
 	for _, slot := range slots {
-		list, err := g.vms.Checkpoints(plan.VMID(instance, slot))
+		list, err := g.vms.Checkpoints(appspec.VMID(instance, slot))
 		if err != nil { // an empty list would say that there are none
 			out = append(out, api.Disk{Slot: slot, Name: "(unreadable)", State: api.DiskCheckpoint, Reason: fmt.Sprintf("%v; a standby may have good copies: form move", err)})
 		}
@@ -107,7 +107,7 @@ func (g Service) Disks(instance string) []api.Disk {
 	return out
 }
 
-// SlotOf parses a VM ID that plan.VMID produced for instance.
+// SlotOf parses a VM ID that appspec.VMID produced for instance.
 func SlotOf(vm, instance string) (slot int, ok bool) {
 	text, ok := strings.CutPrefix(vm, instance+"-")
 	slot, err := strconv.Atoi(text)
@@ -136,7 +136,7 @@ func (g Service) takeIntact(ctx context.Context, vm string, r api.CheckpointRequ
 
 // Checkpoint applies r to the volumes of a replica on this node.
 func (g Service) Checkpoint(ctx context.Context, owner stmt.Key, instance string, r api.CheckpointRequest) error {
-	vm, err := plan.VMID(instance, r.Slot), error(nil)
+	vm, err := appspec.VMID(instance, r.Slot), error(nil)
 	switch r.Verb {
 	case api.CheckpointTake:
 		err = g.takeIntact(ctx, vm, r)
@@ -212,7 +212,7 @@ func (g Service) Logs(ctx context.Context, instance string, o api.LogOptions) (i
 	ask := vmhost.LogOptions{Tail: o.Tail, Follow: o.Follow, Since: o.Since, Pack: o.Pack}
 	logs := map[string]iter.Seq2[vmhost.LogLine, error]{}
 	var err error
-	id := plan.VMID(instance, o.Slot)
+	id := appspec.VMID(instance, o.Slot)
 	if o.Left {
 		logs, err = g.vms.LeftLogs(ctx, ask)
 	} else {

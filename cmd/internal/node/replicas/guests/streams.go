@@ -16,7 +16,7 @@ import (
 
 	"github.com/formthefog/formation/cmd/internal/node/self/serving"
 	"github.com/formthefog/formation/cmd/internal/protocol/api"
-	"github.com/formthefog/formation/crdt/place/plan"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/fogvm/guestwire"
 	"github.com/formthefog/formation/fogvm/vmhost"
 	"github.com/formthefog/formation/internal/codes"
@@ -164,7 +164,7 @@ func (g *Streams) authoriseVM(proto, instance string, use api.Use) (string, erro
 	} else if err == nil && proto == api.ProtoOwner {
 		return "", api.Problemf(api.ExitUsage, "%s is not confidential", spec.Name)
 	}
-	id := plan.VMID(instance, use.Slot)
+	id := appspec.VMID(instance, use.Slot)
 	if !slices.ContainsFunc(g.cfg.VMs.List(), func(s vmhost.Status) bool { return s.ID == id }) {
 		return "", api.Problemf(api.ExitNotFound, "replica %d of %s does not run on this node", use.Slot, spec.Name)
 	}

@@ -11,6 +11,7 @@ import (
 
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/appspec"
+	"github.com/formthefog/formation/crdt/nodelabel"
 	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/fogvm/confidential/custody"
@@ -89,7 +90,7 @@ func (r *Reconciler) loadRuntime(ctx context.Context, pack string) (rt runtime, 
 // setLaunch makes vm confidential.
 func (r *Reconciler) setLaunch(vm *vmhost.VM, base *store.Base, l custody.Launch, roots custody.Roots) (err error) {
 	node := r.cfg.Confidential
-	c := &vmhost.Confidential{Simulated: node.TEE == plan.TEESimulated, CBit: node.CBit, ReducedBits: node.ReducedBits, Start: custody.Start{Network: node.Network, Launch: l, Roots: roots}}
+	c := &vmhost.Confidential{Simulated: node.TEE == nodelabel.TEESimulated, CBit: node.CBit, ReducedBits: node.ReducedBits, Start: custody.Start{Network: node.Network, Launch: l, Roots: roots}}
 	if c.Boot, err = custody.BootOf(base, vm.VCPU, c.Simulated); err != nil {
 		return err
 	}
@@ -177,7 +178,7 @@ func (r *Reconciler) defineKeeper(ctx context.Context, s *appspec.Spec, pack str
 		ID: keeperID(s.Owner, rt.pack.Base), Incarnation: "keys", OwnerKey: s.Owner.String(), Pack: pack, Run: true,
 		VCPU: custody.KeeperCPUs, MemoryBytes: plan.KeyKeeperMemory, Guest: guestwire.Config{Hostname: "key-keeper"},
 	}
-	if r.cfg.Confidential.TEE == plan.TEESimulated { // it restarts when the node gets real hardware, or loses it
+	if r.cfg.Confidential.TEE == nodelabel.TEESimulated { // it restarts when the node gets real hardware, or loses it
 		vm.Restart = 1
 	}
 	var err1, err2 error

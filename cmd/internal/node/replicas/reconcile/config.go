@@ -11,6 +11,7 @@ import (
 
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/appspec"
+	"github.com/formthefog/formation/crdt/lease/leasing"
 	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/fogvm/guestwire"
@@ -72,18 +73,18 @@ type returnDetector interface {
 
 var _ returnDetector = (*Prober)(nil)
 
-// Leaser acquires the leases of fenced instances. *Leases implements it.
+// Leaser acquires the leases of leased instances. *Leases implements it.
 type Leaser interface {
-	Want(leases []plan.Lease)
-	Status() map[string]plan.LeaseStatus
+	Want(leases []leasing.Lease)
+	Status() map[string]leasing.Status
 	Changed() <-chan struct{}
 }
 
 type noLeases struct{}
 
-func (noLeases) Want([]plan.Lease)                   {}
-func (noLeases) Status() map[string]plan.LeaseStatus { return nil }
-func (noLeases) Changed() <-chan struct{}            { return nil }
+func (noLeases) Want([]leasing.Lease)              {}
+func (noLeases) Status() map[string]leasing.Status { return nil }
+func (noLeases) Changed() <-chan struct{}          { return nil }
 
 // Config configures a Reconciler. The fields of the first group are required.
 type Config struct {
@@ -117,13 +118,13 @@ type Config struct {
 	// Streams lets SSH host keys follow their replicas to other nodes. It may be nil.
 	Streams Streams
 
-	// Leases lets fenced instances run. Without it they wait forever.
+	// Leases lets leased instances run. Without it they wait forever.
 	Leases Leaser
 
 	// Confidential lets confidential instances run here. It may be nil.
 	Confidential *Confidential
 
-	// Copies lets instances with copies run here. Without it, the node lacks plan.CopiesLabel.
+	// Copies lets instances with copies run here. Without it, the node lacks nodelabel.Copies.
 	Copies Copier
 
 	// YieldedToTwin is closed when this node yields to a twin, another host with its key. The Reconciler
@@ -176,7 +177,7 @@ type Config struct {
 	Refuses func(s *appspec.Spec) (reason string, refused bool)
 	// Labels, if not nil, returns further labels for the node record, such as those of plan.Terms.
 	Labels func() map[string]string
-	// AcceptLabel returns the value of plan.AcceptLabel for the node record. nil omits the label.
+	// AcceptLabel returns the value of nodelabel.Accept for the node record. nil omits the label.
 	AcceptLabel   func() string
 	TakeoverDelay time.Duration        // 0: plan.DefaultTakeoverDelay
 	Hysteresis    time.Duration        // 0: plan.DefaultHysteresis; negative: no moves

@@ -25,11 +25,11 @@ type Copier interface {
 	Changed() <-chan struct{}
 }
 
-// slotOfVM is the inverse of plan.VMID.
+// slotOfVM is the inverse of appspec.VMID.
 func slotOfVM(id string) (slot plan.Slot, ok bool) {
 	instance, number, _ := strings.Cut(id, "-")
 	n, err := strconv.Atoi(number)
-	return plan.Slot{Instance: instance, Slot: n}, err == nil && n >= 0 && n < appspec.MaxReplicas && plan.VMID(instance, n) == id
+	return plan.Slot{Instance: instance, Slot: n}, err == nil && n >= 0 && n < appspec.MaxReplicas && appspec.VMID(instance, n) == id
 }
 
 // copyStatus returns this node's parts in the data of copied slots, for plan.
@@ -78,7 +78,7 @@ func (r *Reconciler) wantCopies(wants []plan.CopyWant) {
 	out := make([]copies.Want, len(wants))
 	for i, w := range wants {
 		out[i] = copies.Want{
-			ID: plan.VMID(w.Instance, w.Slot.Slot), Owner: w.Owner.String(), Mode: copyrules.Mode(w.Mode), Off: w.Off, Hold: w.Hold, Found: w.Found,
+			ID: appspec.VMID(w.Instance, w.Slot.Slot), Owner: w.Owner.String(), Mode: copyrules.Mode(w.Mode), Off: w.Off, Hold: w.Hold, Found: w.Found,
 			Override: copyrules.Override{Era: w.Override.Era, After: copyrules.Epoch(w.Override.After), AcceptLoss: w.Override.AcceptLoss},
 			Standbys: w.Standbys, Voters: w.Voters, Target: w.Target, HandTo: w.HandTo, Known: w.Known, Origin: w.Origin, Deleted: w.Deleted,
 			MoveTo: w.MoveTo, MoveFrom: w.MoveFrom,
@@ -154,7 +154,7 @@ func (r *Reconciler) addSyncPromises(claims []crdt.Claim) {
 		seconds[s.ID] = s.UnsyncedSeconds
 	}
 	for i, c := range claims {
-		if s := seconds[plan.VMID(c.Instance, c.Slot)]; c.Copy != nil && slices.Contains(guestwire.UnsyncedSteps, s) {
+		if s := seconds[appspec.VMID(c.Instance, c.Slot)]; c.Copy != nil && slices.Contains(guestwire.UnsyncedSteps, s) {
 			claims[i].Copy = new(*c.Copy)
 			claims[i].Copy.UnsyncedSeconds = uint8(s)
 		}

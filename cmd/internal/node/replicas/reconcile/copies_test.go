@@ -8,7 +8,7 @@ import (
 
 	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/copyrules"
-	"github.com/formthefog/formation/crdt/place/plan"
+	"github.com/formthefog/formation/crdt/nodelabel"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/fogvm/copies"
 	"github.com/formthefog/formation/store"
@@ -61,7 +61,7 @@ func TestCopyingServiceGetsWishesOnlyWhileTheNodeDecides(t *testing.T) {
 	<-m.state.Synced(0)
 	o := ship(t, m, l.add("one", store.RunConfig{}), 1)
 	o.set(m, func(s *appspec.Spec) {
-		s.Replicate, s.Labels = appspec.ReplicateStrict, map[string]string{plan.CopiesLabel: plan.CopiesKept}
+		s.Replicate, s.Labels = appspec.ReplicateStrict, map[string]string{nodelabel.Copies: nodelabel.CopiesKept}
 	})
 	within(t, 20*time.Second, "the node sees the instance", func() error {
 		if s := findSpec(m.rec.World(), o.id); s == nil || !s.HasCopies() {
@@ -69,7 +69,7 @@ func TestCopyingServiceGetsWishesOnlyWhileTheNodeDecides(t *testing.T) {
 		}
 		return nil
 	})
-	id := plan.VMID(o.id, 0)
+	id := appspec.VMID(o.id, 0)
 	if _, err := m.rec.AdmitCopy(id, m.key, false); err == nil || copier.lastWants() != nil {
 		t.Errorf("before it decides, the node wants %v and admits a voter: %v", copier.lastWants(), err == nil)
 	}

@@ -5,6 +5,7 @@ import (
 	"strconv"
 	"strings"
 
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/crdt/stmt"
 )
@@ -42,7 +43,7 @@ func (r *Reconciler) reportDecisions(decisions []plan.Decision) {
 	}
 	for _, d := range decisions {
 		if !slices.ContainsFunc(before, func(o plan.Decision) bool { return o.Slot == d.Slot && o.Change == d.Change && o.Other == d.Other }) {
-			r.cfg.Decided(d, r.ReplicaOf(plan.VMID(d.Instance, d.Slot.Slot)))
+			r.cfg.Decided(d, r.ReplicaOf(appspec.VMID(d.Instance, d.Slot.Slot)))
 		}
 	}
 }

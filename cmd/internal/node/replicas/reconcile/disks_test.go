@@ -11,7 +11,6 @@ import (
 	"time"
 
 	"github.com/formthefog/formation/crdt/appspec"
-	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/store"
 )
@@ -68,7 +67,7 @@ func TestRebootedHostTakesItsReplicaBack(t *testing.T) {
 	if o.waitReady(ms[1], 1)[0] == other.key {
 		first, other = other, first
 	}
-	disk := func(m *machine) string { return filepath.Join(m.dir, "vms", plan.VMID(o.id, 0), "disk.raw") }
+	disk := func(m *machine) string { return filepath.Join(m.dir, "vms", appspec.VMID(o.id, 0), "disk.raw") }
 	on := func(m *machine, what string) {
 		t.Helper()
 		within(t, 20*time.Second, what, func() error {

@@ -10,7 +10,7 @@ import (
 	"time"
 
 	"github.com/formthefog/formation/crdt/appspec"
-	"github.com/formthefog/formation/crdt/place/plan"
+	"github.com/formthefog/formation/crdt/nodelabel"
 	"github.com/formthefog/formation/store"
 )
 
@@ -60,7 +60,7 @@ func TestVotersThatCannotWriteAreNamed(t *testing.T) {
 	f.serves("the replica runs again", nil)
 	within(t, 30*time.Second, "the voters stop reporting write errors", func() error {
 		for _, m := range f.ms {
-			if n, _ := holder.state.View().Node(m.key); plan.Unwritable(n.Labels) || m.leases.VoteWriteError() != "" {
+			if n, _ := holder.state.View().Node(m.key); nodelabel.Unwritable(n.Labels) || m.leases.VoteWriteError() != "" {
 				return fmt.Errorf("%d: %v, %v", m.n, n.Labels, m.leases.VoteWriteError())
 			}
 		}

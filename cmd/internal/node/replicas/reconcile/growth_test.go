@@ -9,7 +9,6 @@ import (
 
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/appspec"
-	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/fogvm/vmhost"
 	"github.com/formthefog/formation/store"
 )
@@ -29,7 +28,7 @@ func TestGrowthWaitsForRoom(t *testing.T) {
 		o.set(m, func(s *appspec.Spec) { s.MemoryBytes = gib << 30 })
 		within(t, 20*time.Second, "the claim", func() error {
 			claims, vms := m.state.View().Claims(o.id), m.vms.List()
-			i := slices.IndexFunc(vms, func(s vmhost.Status) bool { return s.ID == plan.VMID(o.id, 0) })
+			i := slices.IndexFunc(vms, func(s vmhost.Status) bool { return s.ID == appspec.VMID(o.id, 0) })
 			if len(claims) != 1 || i < 0 || !want(claims[0], vms[i]) {
 				return fmt.Errorf("%+v, %+v", claims, vms)
 			}

@@ -16,6 +16,7 @@ import (
 	"time"
 
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/fogvm/guestwire"
 	"github.com/formthefog/formation/fogvm/vmhost"
@@ -118,7 +119,7 @@ func (k *hostKeyStore) update(ctx context.Context, w plan.World, standby []plan.
 		})
 	}
 	for _, slot := range standby {
-		if !hasVM[plan.VMID(slot.Instance, slot.Slot)] {
+		if !hasVM[appspec.VMID(slot.Instance, slot.Slot)] {
 			k.fetchPublished(ctx, w, slot, false)
 		}
 	}
@@ -158,7 +159,7 @@ func (k *hostKeyStore) fetchPublished(ctx context.Context, w plan.World, slot pl
 	if latest.SSHHostKey == "" {
 		return false
 	}
-	return k.startSearch(ctx, plan.VMID(s.ID, slot.Slot), latest.SSHHostKey, isUrgent, func(ctx context.Context) (guestwire.HostKeySeed, error) {
+	return k.startSearch(ctx, appspec.VMID(s.ID, slot.Slot), latest.SSHHostKey, isUrgent, func(ctx context.Context) (guestwire.HostKeySeed, error) {
 		return k.askNodes(ctx, hostKeySources(w, s, slot.Slot, k.r.cfg.Self), slot, latest.SSHHostKey)
 	})
 }

@@ -142,7 +142,7 @@ func (k *hostKeyStore) answerRequest(rates *requestLimiter, from peer.ID, c net.
 	if !k.r.Deciding() || !mayHaveHostKey(k.r.WorldOf(view), asker, slot) {
 		return writeMessage(c, hostKeyAnswer{Refused: true})
 	}
-	return writeMessage(c, hostKeyAnswer{Seed: k.seedOf(plan.VMID(slot.Instance, slot.Slot))})
+	return writeMessage(c, hostKeyAnswer{Seed: k.seedOf(appspec.VMID(slot.Instance, slot.Slot))})
 }
 
 // mayHaveHostKey reports whether node is the holder of exactly this slot, or stands by for it.

@@ -96,7 +96,7 @@ func TestAddressAndHostKeyFollowAReplica(t *testing.T) {
 
 	within(t, time.Minute, "the standby has the key", func() error {
 		for _, m := range s.machines {
-			if m.rec.hostKeys.seedOf(plan.VMID(s.id, 0)).Public() != want.hostKey {
+			if m.rec.hostKeys.seedOf(appspec.VMID(s.id, 0)).Public() != want.hostKey {
 				return fmt.Errorf("machine %d lacks it", m.n)
 			}
 		}
@@ -135,7 +135,7 @@ func TestSecondSlotKeepsItsIdentity(t *testing.T) {
 	}
 	for _, m := range s.machines {
 		// A machine that lost a race for the slot may still have another key for it.
-		if m != host && (!ask(m, host, 1).Refused || m.rec.hostKeys.seedOf(plan.VMID(s.id, 1)).Public() == want.hostKey) {
+		if m != host && (!ask(m, host, 1).Refused || m.rec.hostKeys.seedOf(appspec.VMID(s.id, 1)).Public() == want.hostKey) {
 			t.Errorf("machine %d gets the key of a slot that it does not hold", m.n)
 		}
 	}
@@ -169,7 +169,7 @@ func TestHostKeyOfAnOlderGuestIsKept(t *testing.T) {
 	m := newMachine(t, newHub(), newLibrary(), 1)
 	o := ship(t, m, m.lib.add("web", store.RunConfig{}), 1)
 	o.waitReady(m, 1)
-	id := plan.VMID(o.id, 0)
+	id := appspec.VMID(o.id, 0)
 	seed := m.rec.hostKeys.seedOf(id)
 	for name, tt := range map[string]struct {
 		file     []byte

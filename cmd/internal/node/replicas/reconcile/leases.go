@@ -15,7 +15,7 @@ import (
 
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/lease"
-	"github.com/formthefog/formation/crdt/place/plan"
+	"github.com/formthefog/formation/crdt/lease/leasing"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/fogvm/vmhost"
 	"github.com/formthefog/formation/internal/boottime"
@@ -56,7 +56,7 @@ type LeasesConfig struct {
 	Logger        *slog.Logger
 }
 
-// Leases votes on the leases of fenced instances, and holds the leases of those that this node
+// Leases votes on the leases of leased instances, and holds the leases of those that this node
 // runs. It requests and renews the wanted leases, and tells each VM until when it may run. Its
 // methods are safe for concurrent use.
 type Leases struct {
@@ -70,8 +70,8 @@ type Leases struct {
 	mu       sync.Mutex
 	voter    *lease.Voter
 	seen     *crdt.View // the view that the voter has processed
-	manager  *plan.LeaseManager
-	logged   map[string]plan.LeaseStatus
+	manager  *leasing.Manager
+	logged   map[string]leasing.Status
 	granted  uint64 // requests granted, including this node's own
 	denied   uint64
 	writeErr error         // of the last write of the votes
@@ -115,7 +115,7 @@ func NewLeases(cfg LeasesConfig) (*Leases, error) {
 	l := &Leases{
 		cfg: cfg, log: cfg.Logger, changed: make(chan struct{}, 1), kick: make(chan struct{}, 1),
 		requestSlots: semaphore.NewWeighted(maxLeaseRequests), serveSlots: semaphore.NewWeighted(maxServedVotes),
-		manager: plan.NewLeaseManager(cfg.Times, cfg.Self), logged: map[string]plan.LeaseStatus{},
+		manager: leasing.NewManager(cfg.Times, cfg.Self), logged: map[string]leasing.Status{},
 	}
 	l.manager.Run = cfg.Run
 	l.manager.Show = func(k stmt.Key) string { return cfg.View().ShowNode(k) }
@@ -165,7 +165,7 @@ func (l *Leases) VoteWriteError() string {
 
 // Want replaces the set of leases to request and renew. A lease that is no longer wanted is renewed
 // until its VM has stopped, and then released.
-func (l *Leases) Want(leases []plan.Lease) {
+func (l *Leases) Want(leases []leasing.Lease) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.manager.Want(leases)
@@ -173,7 +173,7 @@ func (l *Leases) Want(leases []plan.Lease) {
 }
 
 // Status returns the state of the requested leases, by instance.
-func (l *Leases) Status() map[string]plan.LeaseStatus {
+func (l *Leases) Status() map[string]leasing.Status {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	return l.manager.Status(l.cfg.Now())
@@ -259,7 +259,7 @@ func (l *Leases) updateVoter() {
 	if v == l.seen {
 		return
 	}
-	if plan.UpdateVoter(v, l.cfg.Self, l.cfg.Now(), l.voter) {
+	if leasing.UpdateVoter(v, l.cfg.Self, l.cfg.Now(), l.voter) {
 		l.persistVotes()
 	}
 	l.seen = v
@@ -267,10 +267,10 @@ func (l *Leases) updateVoter() {
 
 // stepLeases sends the requests and extensions that are due.
 func (l *Leases) stepLeases(ctx context.Context, asks *sync.WaitGroup) {
-	vms := map[string]plan.FencedVM{}
+	vms := map[string]leasing.VM{}
 	for _, s := range l.cfg.VMs.List() {
-		vms[s.ID] = plan.FencedVM{
-			Fenced: s.Fenced, HeldUntil: s.HeldUntil, Stopped: s.Phase == vmhost.Stopped,
+		vms[s.ID] = leasing.VM{
+			IsLeased: s.Fenced, HeldUntil: s.HeldUntil, Stopped: s.Phase == vmhost.Stopped,
 			Lost: s.Phase == vmhost.Failed && s.ShimPID == 0,
 		}
 	}
@@ -294,7 +294,7 @@ func randomNonce() uint64 {
 	return binary.BigEndian.Uint64(b[:]) >> 1
 }
 
-func (l *Leases) logStatusChanges(now map[string]plan.LeaseStatus) {
+func (l *Leases) logStatusChanges(now map[string]leasing.Status) {
 	for id, s := range now {
 		if s != l.logged[id] {
 			l.log.Info("lease", "instance", id, "held", s.Held, "reason", s.Reason)
@@ -328,7 +328,7 @@ func (l *Leases) sendRequests(ctx context.Context, asks *sync.WaitGroup, list []
 }
 
 // extendVM tells a VM until when it may run, in the background.
-func (l *Leases) extendVM(ctx context.Context, asks *sync.WaitGroup, e plan.Extension) {
+func (l *Leases) extendVM(ctx context.Context, asks *sync.WaitGroup, e leasing.Extension) {
 	asks.Go(func() {
 		ctx, cancel := context.WithTimeout(ctx, extendTimeout)
 		defer cancel()

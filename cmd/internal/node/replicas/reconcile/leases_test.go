@@ -16,7 +16,6 @@ import (
 	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/authors"
 	"github.com/formthefog/formation/crdt/lease"
-	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/fogvm/vmhost"
 	"github.com/formthefog/formation/internal/boottime"
@@ -27,7 +26,7 @@ import (
 // testLeases are short, but still far longer than a busy host takes to answer.
 var testLeases = lease.Times{Lease: 4 * time.Second, Margin: 600 * time.Millisecond}
 
-// contractRig is three nodes, all of them voters, and one fenced replica.
+// contractRig is three nodes, all of them voters, and one leased replica.
 type contractRig struct {
 	*owner
 	ms []*machine
@@ -122,7 +121,7 @@ func (f *contractRig) serves(what string, not *machine) (holder *machine) {
 	return holder
 }
 
-// The node that runs a fenced replica is cut off, and its VM pauses before another node's starts.
+// The node that runs a leased replica is cut off, and its VM pauses before another node's starts.
 // When it returns, it gives up the slot. A drained node hands the slot over.
 func TestFence(t *testing.T) {
 	f := newFence(t)
@@ -170,7 +169,7 @@ func TestFence(t *testing.T) {
 	t.Logf("handed over within %v", boottime.Now()-start)
 }
 
-// The host of a fenced replica is cut off, and another node starts the replica with an empty disk.
+// The host of a leased replica is cut off, and another node starts the replica with an empty disk.
 // The host returns before that replica is ready, and resumes its own.
 func TestFencedReplicaGoesBackToItsData(t *testing.T) {
 	f := newFence(t)
@@ -205,7 +204,7 @@ func TestFencedReplicaGoesBackToItsData(t *testing.T) {
 	}
 }
 
-// A fenced instance pauses when most of its voters are gone, until its owner signs new ones.
+// A leased instance pauses when most of its voters are gone, until its owner signs new ones.
 func TestFenceWithoutMajority(t *testing.T) {
 	f := newFence(t)
 	holder := f.serves("the replica runs", nil)
@@ -475,9 +474,9 @@ func TestStopMinorityWhileNothingIsDecided(t *testing.T) {
 		holder.rec.Kick()
 		for _, s := range holder.vms.List() {
 			switch {
-			case s.ID == plan.VMID(f.id, 0) && s.Phase != vmhost.Stopped:
+			case s.ID == appspec.VMID(f.id, 0) && s.Phase != vmhost.Stopped:
 				return fmt.Errorf("%v: %+v", advanced, s)
-			case s.ID != plan.VMID(f.id, 0) && !s.Ready:
+			case s.ID != appspec.VMID(f.id, 0) && !s.Ready:
 				t.Fatalf("an unrelated VM is no longer ready: %+v", s)
 			}
 		}

@@ -17,7 +17,7 @@ import (
 
 	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/lease"
-	"github.com/formthefog/formation/crdt/place/plan"
+	"github.com/formthefog/formation/crdt/lease/leasing"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/internal/clip"
 	"github.com/formthefog/formation/internal/whole"
@@ -121,8 +121,8 @@ func (l *Leases) castVote(from stmt.Key, r leaseRequest) lease.Answer {
 	if !l.cfg.Ready() {
 		return no("its state is not synchronised")
 	}
-	q := plan.LeaseRequest{Instance: r.Instance.String(), Set: r.Set, Nonce: r.Nonce, Held: r.Held, Release: r.Release, Run: r.Run}
-	request, known, refusal := plan.CheckLeaseRequest(l.cfg.View(), l.cfg.Self, from, q)
+	q := leasing.Request{Instance: r.Instance.String(), Set: r.Set, Nonce: r.Nonce, Held: r.Held, Release: r.Release, Run: r.Run}
+	request, known, refusal := leasing.CheckRequest(l.cfg.View(), l.cfg.Self, from, q)
 	if refusal != "" {
 		return no(refusal)
 	}

@@ -52,7 +52,7 @@ func (r *Reconciler) addressClaims(view *crdt.View, w plan.World, claims []crdt.
 	for i := range claims {
 		c := &claims[i]
 		c.Follows = c.MeshKey != "" && follows[c.MeshKey]
-		r.ownHomes[plan.VMID(c.Instance, c.Slot)] = homeOf(*c)
+		r.ownHomes[appspec.VMID(c.Instance, c.Slot)] = homeOf(*c)
 	}
 }
 

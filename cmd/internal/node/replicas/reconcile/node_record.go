@@ -7,8 +7,8 @@ import (
 	"strconv"
 
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/nodelabel"
 	"github.com/formthefog/formation/crdt/place"
-	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/internal/fence"
 )
 
@@ -37,30 +37,30 @@ func (r *Reconciler) publishNode(ctx context.Context, used crdt.Resources) error
 	if r.cfg.Mesh != nil {
 		n.MeshKey, n.Address4 = r.cfg.Mesh()
 	}
-	labels := map[string]string{plan.DisksLabel: plan.DisksKept, plan.VolumesLabel: plan.VolumesKept, plan.TasksLabel: plan.TasksRun, plan.ImagesLabel: plan.ImagesRun}
-	labels[plan.FeaturesLabel], labels[plan.RestoresLabel] = plan.OwnFeatures, plan.RestoresRun
-	labels[place.ProtocolLabel] = strconv.Itoa(plan.Protocol)
-	labels[plan.MountsLabel] = plan.MountsMerged
-	labels[plan.BackupsLabel] = plan.BackupsMade
+	labels := map[string]string{nodelabel.Disks: nodelabel.DisksKept, nodelabel.Volumes: nodelabel.VolumesKept, nodelabel.Tasks: nodelabel.TasksRun, nodelabel.Images: nodelabel.ImagesRun}
+	labels[nodelabel.Features], labels[nodelabel.Restores] = nodelabel.OwnFeatures, nodelabel.RestoresRun
+	labels[place.ProtocolLabel] = strconv.Itoa(nodelabel.Protocol)
+	labels[nodelabel.Mounts] = nodelabel.MountsMerged
+	labels[nodelabel.Backups] = nodelabel.BackupsMade
 	labels[fence.Label] = fence.Kept
-	labels[plan.ServicesLabel] = plan.ServicesRun
+	labels[nodelabel.Services] = nodelabel.ServicesRun
 	if r.cfg.Copies != nil {
-		labels[plan.CopiesLabel] = plan.CopiesKept
+		labels[nodelabel.Copies] = nodelabel.CopiesKept
 	}
 	if r.cfg.AcceptLabel != nil {
-		labels[plan.AcceptLabel] = r.cfg.AcceptLabel()
+		labels[nodelabel.Accept] = r.cfg.AcceptLabel()
 	}
 	if r.cfg.Labels != nil {
 		maps.Copy(labels, r.cfg.Labels())
 	}
 	if r.cfg.Writes != nil && !r.cfg.Writes() {
-		labels[plan.WritesLabel] = plan.WritesNothing
+		labels[nodelabel.Writes] = nodelabel.WritesNothing
 	}
 	if r.cfg.MemoryShortage().IsShort {
-		labels[plan.MemoryLabel] = plan.MemoryShort
+		labels[nodelabel.Memory] = nodelabel.MemoryShort
 	}
 	if isLeaving {
-		labels[plan.LeavingLabel] = plan.LeavingNow
+		labels[nodelabel.Leaving] = nodelabel.LeavingNow
 	}
 	maps.Copy(labels, n.Labels)
 	n.Labels = labels

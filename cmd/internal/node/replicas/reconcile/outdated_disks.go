@@ -44,7 +44,7 @@ func (r *Reconciler) renameOutdatedDisks(w plan.World) {
 // outdatesDisk reports whether c shows that another node has run the replica with a disk that stands
 // in for d. current is true if c tells what its node does now.
 func outdatesDisk(c crdt.Claim, current bool, self stmt.Key, s *appspec.Spec, d vmhost.AsideDisk) bool {
-	if c.Node == self || c.Pack != s.Pack || d.Incarnation != plan.Incarnation(s, s.Pack) {
+	if c.Node == self || c.Pack != s.Pack || d.Incarnation != appspec.Incarnation(s, s.Pack) {
 		return false
 	}
 	hasRun := c.Ready || c.ReadyAt != 0 || c.Phase == crdt.ClaimStopped && c.StartedAt != 0

@@ -12,7 +12,6 @@ import (
 
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/appspec"
-	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/fogvm/vmhost"
 	"github.com/formthefog/formation/store"
@@ -24,7 +23,7 @@ func TestTakeoverDoesNotReuseAnOutdatedDisk(t *testing.T) {
 	first := newMachine(t, h, l, 1)
 	o := ship(t, first, l.add("one", store.RunConfig{}), 1)
 	o.waitReady(first, 1)
-	vm := plan.VMID(o.id, 0)
+	vm := appspec.VMID(o.id, 0)
 	disk := filepath.Join(first.dir, "vms", vm, "disk.raw")
 	f, err := os.OpenFile(disk, os.O_WRONLY, 0)
 	must(t, err)

@@ -202,7 +202,7 @@ func (r *Reconciler) isLeftoverClaim(v *crdt.View, c crdt.Claim, vms func() map[
 	if claimed {
 		return false
 	}
-	vm, exists := vms()[plan.VMID(c.Instance, c.Slot)]
+	vm, exists := vms()[appspec.VMID(c.Instance, c.Slot)]
 	return !exists || vm.Phase == plan.VMStopped || vm.Phase == plan.VMFailed
 }
 

@@ -410,12 +410,12 @@ func TestVMsOutliveALostState(t *testing.T) {
 	within(t, 30*time.Second, "the node plans again and keeps the unknown VM", func() error {
 		m.rec.mu.Lock()
 		defer m.rec.mu.Unlock()
-		if _, kept := m.rec.applied[plan.VMID(o.id, 0)]; !kept || len(m.rec.world.Nodes) == 0 || len(m.rec.lastTimers.Stray) == 0 {
+		if _, kept := m.rec.applied[appspec.VMID(o.id, 0)]; !kept || len(m.rec.world.Nodes) == 0 || len(m.rec.lastTimers.Stray) == 0 {
 			return errors.New("not yet")
 		}
 		return nil
 	})
-	if _, err := os.Stat(filepath.Join(m.dir, "vms", plan.VMID(o.id, 0))); err != nil || len(m.vms.List()) != 1 {
+	if _, err := os.Stat(filepath.Join(m.dir, "vms", appspec.VMID(o.id, 0))); err != nil || len(m.vms.List()) != 1 {
 		t.Fatalf("VMs: %+v, %v", m.vms.List(), err)
 	}
 	m.rec.packs.collectGarbage(context.Background())
@@ -448,7 +448,7 @@ func TestUnpublishedClaims(t *testing.T) {
 	must(t, err)
 	ended.submit(m, raws)
 	within(t, 20*time.Second, "one VM is left", func() error {
-		if vms := m.vms.List(); len(vms) != 1 || vms[0].ID != plan.VMID(kept.id, 0) {
+		if vms := m.vms.List(); len(vms) != 1 || vms[0].ID != appspec.VMID(kept.id, 0) {
 			return fmt.Errorf("%+v", vms)
 		}
 		return nil

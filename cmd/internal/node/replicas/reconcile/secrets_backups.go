@@ -5,7 +5,7 @@ import (
 
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/appspec"
-	"github.com/formthefog/formation/crdt/place/plan"
+	"github.com/formthefog/formation/crdt/nodelabel"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/fogvm/guestwire"
 )
@@ -19,7 +19,7 @@ func hasGuestSecrets(list []crdt.Secret) bool { return slices.ContainsFunc(list,
 // mayReceive is false for a node that is too old to keep the secret from its guests.
 func mayReceive(view *crdt.View, node stmt.Key, secret string) bool {
 	n, _ := view.Node(node)
-	return secret != appspec.BackupsSecret || n.Labels[plan.BackupsLabel] == plan.BackupsMade
+	return secret != appspec.BackupsSecret || n.Labels[nodelabel.Backups] == nodelabel.BackupsMade
 }
 
 // BackupsSecret returns the current value of an instance's crdt.BackupsSecret, or nil if this node lacks it.

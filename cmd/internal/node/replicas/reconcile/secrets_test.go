@@ -47,7 +47,7 @@ func frameOf(t *testing.T, value string) seal.Frame {
 func (m *machine) given(instance string) string {
 	var out []string
 	for slot := range 4 {
-		for _, s := range m.fake.Secrets(plan.VMID(instance, slot)) {
+		for _, s := range m.fake.Secrets(appspec.VMID(instance, slot)) {
 			out = append(out, s.Name+"="+string(s.Value))
 		}
 	}

@@ -4,6 +4,7 @@ import (
 	"testing"
 
 	"github.com/formthefog/formation/crdt/appspec"
+	"github.com/formthefog/formation/crdt/nodelabel"
 	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/fogvm/guestwire"
 	"github.com/formthefog/formation/fogvm/guestwire/guestconfig"
@@ -21,11 +22,11 @@ func TestTaskStartsNothingAndKeepsNothing(t *testing.T) {
 		g.EntrypointUser != "app" || g.Project != "shop" || task.ID != "one" || len(task.Folders) != 1 || len(root.Run.Volumes) != 1 {
 		t.Errorf("guest %+v, task %+v, pack %+v", g, task, root.Run)
 	}
-	w, vm := plan.World{Instances: []appspec.Spec{*s}}, plan.VMID(s.ID, 0)
+	w, vm := plan.World{Instances: []appspec.Spec{*s}}, appspec.VMID(s.ID, 0)
 	if isTaskVM(w, vm, s.Owner.String()) {
 		t.Error("isTaskVM is true without the task label, so the disks would be discarded")
 	}
-	w.Instances[0].Labels = map[string]string{plan.TasksLabel: plan.TasksRun}
+	w.Instances[0].Labels = map[string]string{nodelabel.Tasks: nodelabel.TasksRun}
 	if !isTaskVM(w, vm, s.Owner.String()) || isTaskVM(w, vm, "another") {
 		t.Error("isTaskVM must be true for the task's owner and false for another owner")
 	}

@@ -15,7 +15,7 @@ import (
 	"github.com/formthefog/formation/internal/boottime"
 )
 
-// A copy of a host's data folder starts beside the host that runs a fenced replica: the
+// A copy of a host's data folder starts beside the host that runs a leased replica: the
 // replica runs on there and nowhere else, and the copy gives way.
 func TestCopyOfAHost(t *testing.T) {
 	f := newFence(t)

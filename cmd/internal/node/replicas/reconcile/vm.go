@@ -19,6 +19,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/protocol/sitepass"
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/appspec"
+	"github.com/formthefog/formation/crdt/nodelabel"
 	"github.com/formthefog/formation/crdt/place"
 	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/crdt/stmt"
@@ -216,7 +217,7 @@ func isTaskVM(w plan.World, vm, owner string) bool {
 	}
 	// Check the label too: an ordinary instance with a copied variable must not lose its data.
 	_, ok := guestwire.ParseTask(s.Env)
-	return ok && s.Labels[plan.TasksLabel] == plan.TasksRun
+	return ok && s.Labels[nodelabel.Tasks] == nodelabel.TasksRun
 }
 
 // defineReplicaVM is defineVM for a VM of this node. s is the instance's current spec, or nil.
@@ -249,7 +250,7 @@ func (r *Reconciler) completeVM(vm *vmDefinition, s *appspec.Spec, v plan.VM) {
 		vm.OwnerKey = vm.Owner.String()
 	}
 	r.addSlotIdentity(&vm.VM)
-	hasFormer := s != nil && len(s.Fallback.Secrets) > 0 && (vm.Incarnation != plan.Incarnation(s, s.Pack) || vm.Restart != plan.RestartToken(s))
+	hasFormer := s != nil && len(s.Fallback.Secrets) > 0 && (vm.Incarnation != appspec.Incarnation(s, s.Pack) || vm.Restart != plan.RestartToken(s))
 	switch {
 	case vm.Confidential != nil:
 		vm.Secrets = secretOutlines(r.cfg.View(), v.Instance, hasFormer)

@@ -7,6 +7,7 @@ import (
 
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/appspec"
+	"github.com/formthefog/formation/crdt/nodelabel"
 	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/crdt/stmt"
 )
@@ -38,7 +39,7 @@ func TestCopiesAreMissingOnlyIfTheNetworkHasNodesForThem(t *testing.T) {
 			MayRun: func(*appspec.Spec, stmt.Key) bool { return true },
 		}
 		for n := range one.nodes {
-			w.Nodes = append(w.Nodes, crdt.Node{Key: stmt.Key{byte(n + 1)}, Labels: map[string]string{plan.CopiesLabel: plan.CopiesKept}})
+			w.Nodes = append(w.Nodes, crdt.Node{Key: stmt.Key{byte(n + 1)}, Labels: map[string]string{nodelabel.Copies: nodelabel.CopiesKept}})
 		}
 		if one.dead {
 			w.Dead = map[stmt.Key]time.Duration{standby: time.Second}

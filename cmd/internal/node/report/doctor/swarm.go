@@ -12,6 +12,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/protocol/text/phrase"
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/appspec"
+	"github.com/formthefog/formation/crdt/nodelabel"
 	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/internal/lists"
@@ -149,7 +150,7 @@ func CountCopies(w plan.World) CopyCensus {
 	}
 	// A small network cannot have all the copies that a spec asks for, and its operator knows that.
 	possible := lists.Count(w.Nodes, func(n crdt.Node) bool {
-		return n.Labels[plan.CopiesLabel] == plan.CopiesKept && !plan.IsWitness(n.Labels)
+		return n.Labels[nodelabel.Copies] == nodelabel.CopiesKept && !nodelabel.IsWitness(n.Labels)
 	}) - 1
 	for _, spec := range w.Instances {
 		for _, p := range api.ProtectionsOf(w, spec, time.Time{}) {

@@ -10,6 +10,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/protocol/history"
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/appspec"
+	"github.com/formthefog/formation/crdt/nodelabel"
 	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/internal/codes"
@@ -159,7 +160,7 @@ func (c placementChange) startsEmpty(spec *appspec.Spec, former, arrived crdt.Cl
 	_, restores := spec.Restores[arrived.Slot]
 	hadCopy := slices.ContainsFunc(c.before.Copies(spec.ID), func(o crdt.Claim) bool { return o.Slot == arrived.Slot && o.Node != former.Node && o.Copy.HasCopy })
 	continues := former.Copy != nil && arrived.Copy != nil && former.Copy.Origin == arrived.Copy.Origin
-	hadData := spec.Labels[plan.VolumesLabel] == plan.VolumesKept || former.Written == codes.WrittenData
+	hadData := spec.Labels[nodelabel.Volumes] == nodelabel.VolumesKept || former.Written == codes.WrittenData
 	return hadData && !former.Node.IsZero() && !isMember && !restores && !hadCopy && !continues
 }
 

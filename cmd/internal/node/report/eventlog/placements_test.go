@@ -11,7 +11,7 @@ import (
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/authors"
-	"github.com/formthefog/formation/crdt/place/plan"
+	"github.com/formthefog/formation/crdt/nodelabel"
 	"github.com/formthefog/formation/crdt/stmt"
 )
 
@@ -160,7 +160,7 @@ func TestAReplicaStartsEmptyOnlyAfterTheRemovalOfItsOnlyCopy(t *testing.T) {
 	a := newPlacedApp(t)
 	c := placementChange{before: a.state.View(), now: a.state.View()}
 	spec, _ := c.now.Instance(a.id)
-	spec.Labels = map[string]string{plan.VolumesLabel: plan.VolumesKept}
+	spec.Labels = map[string]string{nodelabel.Volumes: nodelabel.VolumesKept}
 	removed, data := stmt.Key{9}, &crdt.Copy{Origin: 7}
 	for name, test := range map[string]struct {
 		former, arrived crdt.Claim

@@ -13,6 +13,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/protocol/text/phrase"
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/appspec"
+	"github.com/formthefog/formation/crdt/nodelabel"
 	"github.com/formthefog/formation/crdt/place"
 	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/crdt/reach"
@@ -216,7 +217,7 @@ func specChanges(was, is appspec.Spec) string {
 	changed(!maps.EqualFunc(was.Jobs, is.Jobs, appspec.Job.Equal) || was.JobsPaused != is.JobsPaused, "its scheduled jobs")
 	was.Labels, is.Labels = maps.Clone(was.Labels), maps.Clone(is.Labels)
 	// The end of a restore removes the first of these labels. The others follow REPLICATE, the jobs, the fence and the release.
-	for _, label := range []string{plan.RestoresLabel, plan.CopiesLabel, plan.JobsLabel, fence.Label, place.ProtocolLabel} {
+	for _, label := range []string{nodelabel.Restores, nodelabel.Copies, nodelabel.Jobs, fence.Label, place.ProtocolLabel} {
 		delete(was.Labels, label)
 		delete(is.Labels, label)
 	}

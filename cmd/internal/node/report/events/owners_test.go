@@ -8,6 +8,7 @@ import (
 
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/appspec"
+	"github.com/formthefog/formation/crdt/nodelabel"
 	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/crdt/stmt"
 )
@@ -109,12 +110,12 @@ func TestManyChangesAtOnceAreSummarised(t *testing.T) {
 func TestChangesOfOtherNodesAreRecorded(t *testing.T) {
 	other := stmt.Key{2}
 	node := func(change func(*crdt.Node)) fakeSpecView {
-		n := crdt.Node{Key: other, Version: "v1", Total: crdt.Resources{CPUs: 4, Memory: 8 << 30, Disk: 1}, Labels: map[string]string{plan.AcceptLabel: "any"}}
+		n := crdt.Node{Key: other, Version: "v1", Total: crdt.Resources{CPUs: 4, Memory: 8 << 30, Disk: 1}, Labels: map[string]string{nodelabel.Accept: "any"}}
 		change(&n)
 		return fakeSpecView{nodes: []crdt.Node{n}}
 	}
 	same := func(*crdt.Node) {}
-	full := func(n *crdt.Node) { n.Labels[plan.WritesLabel] = plan.WritesNothing }
+	full := func(n *crdt.Node) { n.Labels[nodelabel.Writes] = nodelabel.WritesNothing }
 	for _, tc := range []struct {
 		name      string
 		last, now func(*crdt.Node)

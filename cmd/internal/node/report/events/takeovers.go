@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/crdt/stmt"
 )
@@ -40,7 +41,7 @@ func (c *Recorder) trackOrphans(node stmt.Key, v claimView) {
 // that the history of any node can explain the takeover.
 func (c *Recorder) recordTakeovers(now observation, at time.Duration) {
 	order := slices.SortedFunc(maps.Keys(c.orphans), func(a, b plan.Slot) int {
-		return cmp.Compare(plan.VMID(a.Instance, a.Slot), plan.VMID(b.Instance, b.Slot))
+		return cmp.Compare(appspec.VMID(a.Instance, a.Slot), appspec.VMID(b.Instance, b.Slot))
 	})
 	for _, s := range order {
 		o := c.orphans[s]
@@ -58,7 +59,7 @@ func (c *Recorder) recordTakeovers(now observation, at time.Duration) {
 			if cl.Node == c.cfg.Self {
 				break // RecordDecision has recorded it
 			}
-			r := c.cfg.Replica(plan.VMID(s.Instance, s.Slot))
+			r := c.cfg.Replica(appspec.VMID(s.Instance, s.Slot))
 			e := replicaEvent(r)
 			e.Kind, e.Node = string(plan.TookOver), cl.Node
 			e.Text = fmt.Sprintf("took over %s: %s does not answer", replicaName(r), c.NodeName(o.node))

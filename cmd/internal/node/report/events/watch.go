@@ -17,6 +17,8 @@ import (
 	"github.com/formthefog/formation/cmd/internal/protocol/config"
 	"github.com/formthefog/formation/cmd/internal/protocol/history"
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/appspec"
+	"github.com/formthefog/formation/crdt/nodelabel"
 	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/crdt/statesync"
 	"github.com/formthefog/formation/crdt/stmt"
@@ -239,7 +241,7 @@ func (c *Recorder) recordChanges(last, now observation, at time.Duration, ready 
 // recordLeaseChanges records the leases that this node has lost or regained.
 func (c *Recorder) recordLeaseChanges(last map[string]bool, now observation, at time.Duration) {
 	report := func(id, kind, format string, args ...any) {
-		r := c.cfg.Replica(plan.VMID(id, 0))
+		r := c.cfg.Replica(appspec.VMID(id, 0))
 		e := replicaEvent(r)
 		e.Kind, e.Text = kind, fmt.Sprintf(format, append([]any{replicaName(r)}, args...)...)
 		c.cfg.Logger.Warn("this node "+e.Text, "instance", r.Instance, "instance_name", r.Name)
@@ -294,9 +296,9 @@ func (c *Recorder) recordNodeChanges(last, now specView) {
 		case !n.Draining && was.Draining:
 			c.Record(history.PastEvent{Kind: history.KindNotDraining, Node: n.Key, Text: notDrainingText})
 		}
-		switch full, before := plan.Unwritable(n.Labels), plan.Unwritable(was.Labels); {
+		switch full, before := nodelabel.Unwritable(n.Labels), nodelabel.Unwritable(was.Labels); {
 		case full && !before:
-			c.Record(history.PastEvent{Kind: kindDiskFull, Node: n.Key, Text: plan.DescribeUnwritable(n.Labels) + ": it acknowledges no changes, or grants no leases"})
+			c.Record(history.PastEvent{Kind: kindDiskFull, Node: n.Key, Text: nodelabel.DescribeUnwritable(n.Labels) + ": it acknowledges no changes, or grants no leases"})
 		case !full && before:
 			c.Record(history.PastEvent{Kind: kindDiskFree, Node: n.Key, Text: "can write to its disk again"})
 		}
@@ -318,7 +320,7 @@ func nodeChanges(was, is crdt.Node) string {
 	changed("region", was.Region, is.Region)
 	changed("accel", was.Accel, is.Accel)
 	changed("label", labelText(was.Labels), labelText(is.Labels))
-	changed("accept", api.DescribeAcceptLabel(was.Labels[plan.AcceptLabel]), api.DescribeAcceptLabel(is.Labels[plan.AcceptLabel]))
+	changed("accept", api.DescribeAcceptLabel(was.Labels[nodelabel.Accept]), api.DescribeAcceptLabel(is.Labels[nodelabel.Accept]))
 	return strings.Join(out, ", ")
 }
 

@@ -25,7 +25,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/protocol/attention"
 	"github.com/formthefog/formation/cmd/internal/protocol/webhook"
 	"github.com/formthefog/formation/crdt"
-	"github.com/formthefog/formation/crdt/place/plan"
+	"github.com/formthefog/formation/crdt/nodelabel"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/internal/jsonfile"
 	"github.com/formthefog/formation/internal/lists"
@@ -150,7 +150,7 @@ func (n *Notifier) observe(ctx context.Context, w crdt.Sealed) scene {
 	}
 	s.isDead = func(k stmt.Key) bool { return byKey[k].Key != k || byKey[k].Live == "dead" }
 	// A node with a broken disk may count as dead without knowing it, so it yields.
-	s.speakers = lists.Filter(w.Nodes, func(k stmt.Key) bool { return !s.isDead(k) && !plan.Unwritable(byKey[k].Labels) })
+	s.speakers = lists.Filter(w.Nodes, func(k stmt.Key) bool { return !s.isDead(k) && !nodelabel.Unwritable(byKey[k].Labels) })
 	isAnyDead := slices.ContainsFunc(s.shared, func(f attention.Finding) bool { return f.Kind == attention.NodeDead && isOwn[f.Node] })
 	s.matters = func(f attention.Finding) bool {
 		return f.Severity != attention.Notice && (f.Node.IsZero() || isOwn[f.Node] || !n.cfg.IsStranger(w.Owner)) &&

@@ -26,7 +26,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/protocol/api"
 	"github.com/formthefog/formation/cmd/internal/protocol/config"
 	"github.com/formthefog/formation/cmd/internal/protocol/history"
-	"github.com/formthefog/formation/crdt/place/plan"
+	"github.com/formthefog/formation/crdt/nodelabel"
 	"github.com/formthefog/formation/crdt/statesync"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/fogvm/confidential/attest"
@@ -93,7 +93,7 @@ func (k *Keys) openKeepers(c vmhost.Config) (err error) {
 		return api.Problemf(api.ExitFailed, "%v", err).WithHint("use --tee auto to start without confidential guests on a host that cannot run them")
 	}
 	k.cfg.Logger.Info(k.tee.Describe())
-	if k.tee.Kind == plan.TEESimulated {
+	if k.tee.Kind == nodelabel.TEESimulated {
 		k.cfg.Warn(k.tee.Describe() + "; use --tee simulated only for tests")
 	}
 	c.Dir = filepath.Join(c.Dir, vmhost.KeyKeepersDir)
@@ -132,7 +132,7 @@ func (k *Keys) OpenRelay(peers serving.Streams) (_ *reconcile.Confidential, err 
 		Keepers: k.cfg.Keepers, OnChange: k.cfg.OnChange,
 		Dial: peers.Dialer(keyrelay.Proto),
 	}
-	if k.tee.Kind == plan.TEESNP {
+	if k.tee.Kind == nodelabel.TEESNP {
 		c.Certificates = k.attester.Cache
 	}
 	if k.relay, err = keyrelay.New(c); err != nil || k.keepers == nil {
@@ -221,7 +221,7 @@ func (k *Keys) recordUnlock(u keyrelay.Unlock) {
 	if u.Launch.IsKeeper() {
 		e.Slot, e.Text = events.WholeInstance, fmt.Sprintf("passed its key keeper the key of %s, from %s", spec.Name, strings.Join(from, " and "))
 	}
-	if k.tee.Kind == plan.TEESimulated {
+	if k.tee.Kind == nodelabel.TEESimulated {
 		e.Text += " (UNPROTECTED: simulated)"
 	}
 	k.cfg.Logger.Info("this node "+e.Text, "instance", spec.ID, "instance_name", spec.Name)
@@ -243,7 +243,7 @@ func (k *Keys) Requests(ctx context.Context, instance string) (out api.KeyReques
 	out.Requests, out.News = k.relay.Requests(instance)
 	out.Keepers, out.Holders = k.relay.Holders(instance)
 	out.Endorsement = k.relay.Endorsement(instance)
-	if k.tee.Kind == plan.TEESNP {
+	if k.tee.Kind == nodelabel.TEESNP {
 		var err error
 		if out.RevocationLists, err = k.attester.RevocationLists(ctx, slices.Concat(out.Requests, k.relay.Evidence(instance)), k.cfg.Now()); err != nil {
 			k.cfg.Logger.Warn("an owner gets no current revocation list", "err", err)
@@ -273,7 +273,7 @@ func (k *Keys) Evidence(ctx context.Context, instance string) []custody.Request 
 // Check says what protects confidential guests here.
 func (k *Keys) Check() api.Check {
 	c := api.Check{Name: "confidential", State: "ok", Detail: k.tee.Describe()}
-	if k.tee.Kind == plan.TEESimulated {
+	if k.tee.Kind == nodelabel.TEESimulated {
 		c.State, c.Fix = "warn", "use --tee simulated only for tests"
 	}
 	if k.keepers == nil {

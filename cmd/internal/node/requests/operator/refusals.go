@@ -14,7 +14,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/protocol/config"
 	"github.com/formthefog/formation/cmd/internal/protocol/history"
 	"github.com/formthefog/formation/crdt/appspec"
-	"github.com/formthefog/formation/crdt/place/plan"
+	"github.com/formthefog/formation/crdt/nodelabel"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/fogvm/vmhost"
 	"github.com/formthefog/formation/internal/lists"
@@ -41,14 +41,14 @@ func (o *Service) Refuse(ctx context.Context, r api.RefuseRequest) (done api.Ref
 	if r.Undo {
 		return o.undo(r)
 	}
-	e := refusals.Entry{Refusal: plan.Refusal{Owner: r.Owner, Instance: r.Instance, Reason: r.Reason}, Since: o.cfg.Now().UTC().Truncate(time.Second)}
+	e := refusals.Entry{Refusal: nodelabel.Refusal{Owner: r.Owner, Instance: r.Instance, Reason: r.Reason}, Since: o.cfg.Now().UTC().Truncate(time.Second)}
 	spec, exists := o.cfg.State.View().Instance(r.Instance)
 	for _, vm := range o.cfg.VMs() { // the VM of a deleted instance may still shut down
 		if replica := o.replicaOf(vm); !exists && replica.Instance == r.Instance {
 			spec, exists = appspec.Spec{Owner: replica.Owner, Policy: appspec.Policy{Name: replica.Name}}, true
 		}
 	}
-	switch err := config.CheckLine(r.Reason, plan.MaxRefusalReason); {
+	switch err := config.CheckLine(r.Reason, nodelabel.MaxRefusalReason); {
 	case err != nil:
 		return done, api.Problemf(api.ExitUsage, "the reason %v", err)
 	case r.Owner.IsZero():
@@ -114,7 +114,7 @@ const (
 )
 
 // evict waits until the reconciler has stopped the VMs that r covers, and returns their replicas' names.
-func (o *Service) evict(ctx context.Context, r plan.Refusal) (stopped []string, err error) {
+func (o *Service) evict(ctx context.Context, r nodelabel.Refusal) (stopped []string, err error) {
 	ctx, cancel := context.WithTimeout(ctx, evictionLimit)
 	defer cancel()
 	stopped = []string{}

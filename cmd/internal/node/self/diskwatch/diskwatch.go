@@ -15,7 +15,7 @@ import (
 	"syscall"
 	"time"
 
-	"github.com/formthefog/formation/crdt/place/plan"
+	"github.com/formthefog/formation/crdt/nodelabel"
 	"github.com/formthefog/formation/internal/wakeup"
 )
 
@@ -30,7 +30,7 @@ const (
 
 // Verdict is the state of a disk. The zero value means that it works.
 type Verdict struct {
-	Trouble plan.DiskTrouble
+	Trouble nodelabel.DiskTrouble
 	// IsBroken means that no VM can rely on the disk. On a full one, a VM runs until it needs another block.
 	IsBroken bool
 }
@@ -92,7 +92,7 @@ func (w *Watch) await(ctx context.Context, result <-chan Verdict) {
 			return
 		case <-time.After(time.Second):
 			if seconds == hungAfter {
-				w.publish(Verdict{plan.DiskHung, true})
+				w.publish(Verdict{nodelabel.DiskHung, true})
 			}
 		}
 	}
@@ -111,15 +111,15 @@ func (w *Watch) judge() Verdict {
 	}
 	switch {
 	case errors.Is(err, syscall.EROFS):
-		return Verdict{plan.DiskReadOnly, true}
+		return Verdict{nodelabel.DiskReadOnly, true}
 	case time.Since(w.brokenAt) < failureLasts:
-		return Verdict{plan.DiskFailing, true}
+		return Verdict{nodelabel.DiskFailing, true}
 	case errors.Is(err, syscall.ENOSPC), errors.Is(err, syscall.EDQUOT):
-		return Verdict{Trouble: plan.DiskFull}
+		return Verdict{Trouble: nodelabel.DiskFull}
 	case time.Since(w.failedAt) < failureLasts:
-		return Verdict{Trouble: plan.DiskFailing}
+		return Verdict{Trouble: nodelabel.DiskFailing}
 	case !isWritable:
-		return Verdict{Trouble: plan.DiskUnwritable}
+		return Verdict{Trouble: nodelabel.DiskUnwritable}
 	case err != nil: // such as too many open files, which tells nothing about the disk
 		w.cfg.Logger.Warn("cannot probe the disk", "err", err)
 	}

@@ -11,7 +11,7 @@ import (
 	"testing/synctest"
 	"time"
 
-	"github.com/formthefog/formation/crdt/place/plan"
+	"github.com/formthefog/formation/crdt/nodelabel"
 )
 
 // hangs is a fault that makes a probe wait.
@@ -41,13 +41,13 @@ func TestAVerdictFollowsTheProbe(t *testing.T) {
 			want  Verdict
 		}{
 			{syscall.EMFILE, 3 * time.Second, Verdict{}},
-			{syscall.ENOSPC, 3 * time.Second, Verdict{Trouble: plan.DiskFull}},
-			{syscall.EROFS, 3 * time.Second, Verdict{plan.DiskReadOnly, true}},
+			{syscall.ENOSPC, 3 * time.Second, Verdict{Trouble: nodelabel.DiskFull}},
+			{syscall.EROFS, 3 * time.Second, Verdict{nodelabel.DiskReadOnly, true}},
 			{0, 3 * time.Second, Verdict{}},
 			{hangs, 7 * time.Second, Verdict{}}, // it may only be busy
-			{hangs, 4 * time.Second, Verdict{plan.DiskHung, true}},
-			{syscall.EIO, 4 * time.Second, Verdict{plan.DiskFailing, true}},
-			{0, 50 * time.Second, Verdict{plan.DiskFailing, true}}, // so that nothing moves back and forth
+			{hangs, 4 * time.Second, Verdict{nodelabel.DiskHung, true}},
+			{syscall.EIO, 4 * time.Second, Verdict{nodelabel.DiskFailing, true}},
+			{0, 50 * time.Second, Verdict{nodelabel.DiskFailing, true}}, // so that nothing moves back and forth
 			{0, 15 * time.Second, Verdict{}},
 		} {
 			fault.Store(int64(step.fault))

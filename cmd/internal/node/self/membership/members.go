@@ -10,6 +10,7 @@ import (
 
 	"github.com/formthefog/formation/cmd/internal/protocol/rootkey"
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/nodelabel"
 	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/crdt/statesync"
 	"github.com/formthefog/formation/crdt/stmt"
@@ -41,7 +42,7 @@ func RevokedInvites(s *statesync.Replica) map[stmt.Key]bool {
 // NodesBelowFloor returns the nodes that may enforce no budgets. It ignores public members, who can say anything.
 func NodesBelowFloor(v *crdt.View) (keys []stmt.Key) {
 	for _, n := range v.Nodes() {
-		if v.Budget(n.Key) == 0 && plan.IsBelowFloor(n.Labels) {
+		if v.Budget(n.Key) == 0 && nodelabel.IsBelowFloor(n.Labels) {
 			keys = append(keys, n.Key)
 		}
 	}

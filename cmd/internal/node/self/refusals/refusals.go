@@ -9,7 +9,7 @@ import (
 	"sync/atomic"
 	"time"
 
-	"github.com/formthefog/formation/crdt/place/plan"
+	"github.com/formthefog/formation/crdt/nodelabel"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/internal/jsonfile"
 	"github.com/formthefog/formation/internal/whole"
@@ -23,7 +23,7 @@ var ErrFull = fmt.Errorf("this node has %d refusals, which is the limit", Max)
 
 // Entry is a refusal with what its operator needs to recognise it.
 type Entry struct {
-	plan.Refusal
+	nodelabel.Refusal
 	Name  string    `json:"name,omitempty"` // of the instance
 	Since time.Time `json:"since"`
 }
@@ -33,7 +33,7 @@ type subject struct {
 	instance string
 }
 
-func subjectOf(r plan.Refusal) subject { return subject{r.Owner, r.Instance} }
+func subjectOf(r nodelabel.Refusal) subject { return subject{r.Owner, r.Instance} }
 
 // snapshot is never modified.
 type snapshot struct {
@@ -120,18 +120,18 @@ func (l *List) replace(old subject, with ...Entry) error {
 }
 
 // ToPublish returns the refusals that fit into a node record. Those that concern an instance come first.
-func (l *List) ToPublish(concerns func(plan.Refusal) bool) []plan.Refusal {
-	var first, rest []plan.Refusal
+func (l *List) ToPublish(concerns func(nodelabel.Refusal) bool) []nodelabel.Refusal {
+	var first, rest []nodelabel.Refusal
 	entries := l.Entries()
 	for _, e := range entries {
-		if len(first) == plan.MaxPublishedRefusals {
+		if len(first) == nodelabel.MaxPublishedRefusals {
 			break
 		}
-		if len(entries) <= plan.MaxPublishedRefusals || concerns(e.Refusal) {
+		if len(entries) <= nodelabel.MaxPublishedRefusals || concerns(e.Refusal) {
 			first = append(first, e.Refusal)
-		} else if len(rest) < plan.MaxPublishedRefusals {
+		} else if len(rest) < nodelabel.MaxPublishedRefusals {
 			rest = append(rest, e.Refusal)
 		}
 	}
-	return append(first, rest[:min(len(rest), plan.MaxPublishedRefusals-len(first))]...)
+	return append(first, rest[:min(len(rest), nodelabel.MaxPublishedRefusals-len(first))]...)
 }

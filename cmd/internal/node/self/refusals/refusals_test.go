@@ -6,7 +6,7 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/formthefog/formation/crdt/place/plan"
+	"github.com/formthefog/formation/crdt/nodelabel"
 	"github.com/formthefog/formation/crdt/stmt"
 )
 
@@ -19,7 +19,7 @@ func must[T any](v T, err error) T {
 
 func refuse(t *testing.T, l *List, owner byte, instance, reason string) {
 	t.Helper()
-	if err := l.Add(Entry{Refusal: plan.Refusal{Owner: stmt.Key{owner}, Instance: instance, Reason: reason}}); err != nil {
+	if err := l.Add(Entry{Refusal: nodelabel.Refusal{Owner: stmt.Key{owner}, Instance: instance, Reason: reason}}); err != nil {
 		t.Fatal(err)
 	}
 }
@@ -62,8 +62,8 @@ func TestOldRefusalsThatStillMatterArePublishedFirst(t *testing.T) {
 	for owner := range byte(40) {
 		refuse(t, l, owner+1, "", "")
 	}
-	got := l.ToPublish(func(r plan.Refusal) bool { return r.Owner[0] == 1 })
-	if len(got) != plan.MaxPublishedRefusals || got[0].Owner[0] != 1 || got[1].Owner[0] != 40 {
+	got := l.ToPublish(func(r nodelabel.Refusal) bool { return r.Owner[0] == 1 })
+	if len(got) != nodelabel.MaxPublishedRefusals || got[0].Owner[0] != 1 || got[1].Owner[0] != 40 {
 		t.Errorf("got %v", got)
 	}
 }

@@ -15,7 +15,7 @@ import (
 	"sync"
 	"time"
 
-	"github.com/formthefog/formation/crdt/place/plan"
+	"github.com/formthefog/formation/crdt/nodelabel"
 	"github.com/formthefog/formation/fogvm/confidential/attest"
 	"github.com/formthefog/formation/fogvm/confidential/attest/hardware"
 	"github.com/formthefog/formation/fogvm/confidential/attest/simulated"
@@ -34,16 +34,16 @@ type Choice struct {
 // Choose applies the setting tee. It calls detect only if the setting asks for real hardware.
 func Choose(setting string, detect func() hardware.Support) (Choice, error) {
 	switch setting {
-	case plan.TEESimulated:
-		return Choice{Kind: plan.TEESimulated}, nil
+	case nodelabel.TEESimulated:
+		return Choice{Kind: nodelabel.TEESimulated}, nil
 	case "off":
 		return Choice{Why: "tee is off"}, nil
 	}
 	support := detect()
 	switch {
 	case support.SNP == nil:
-		return Choice{Kind: plan.TEESNP, Support: support}, nil
-	case setting == plan.TEESNP:
+		return Choice{Kind: nodelabel.TEESNP, Support: support}, nil
+	case setting == nodelabel.TEESNP:
 		return Choice{}, fmt.Errorf("--tee sev-snp: %w", support.SNP)
 	case support.TDX == nil:
 		return Choice{Why: "this host has Intel TDX, but launching guests under TDX is not built"}, nil
@@ -54,9 +54,9 @@ func Choose(setting string, detect func() hardware.Support) (Choice, error) {
 // Describe says what the choice means for owners.
 func (c Choice) Describe() string {
 	switch c.Kind {
-	case plan.TEESNP:
+	case nodelabel.TEESNP:
 		return "this node runs confidential guests under AMD SEV-SNP"
-	case plan.TEESimulated:
+	case nodelabel.TEESimulated:
 		return "UNPROTECTED: this node only simulates the hardware for confidential guests, and can read all of them"
 	}
 	return "this node runs no confidential guests: " + c.Why
@@ -67,7 +67,7 @@ func (c Choice) Labels() map[string]string {
 	if c.Kind == "" {
 		return nil
 	}
-	return map[string]string{plan.ConfidentialLabel: plan.ConfidentialRun, plan.TEELabel: c.Kind}
+	return map[string]string{nodelabel.Confidential: nodelabel.ConfidentialRun, nodelabel.TEE: c.Kind}
 }
 
 // Attester completes the evidence of a node's guests. It is safe for concurrent use.

@@ -16,7 +16,7 @@ import (
 	"testing/synctest"
 	"time"
 
-	"github.com/formthefog/formation/crdt/place/plan"
+	"github.com/formthefog/formation/crdt/nodelabel"
 	"github.com/formthefog/formation/fogvm/confidential/attest"
 	"github.com/formthefog/formation/fogvm/confidential/attest/hardware"
 	"github.com/formthefog/formation/fogvm/confidential/custody"
@@ -33,23 +33,23 @@ func TestANodeSimulatesOnlyIfItsOperatorAsks(t *testing.T) {
 		host       *hardware.Support // nil: it must not be examined
 		kind, says string
 	}{
-		{"auto", amd, plan.TEESNP, "under AMD SEV-SNP"},
+		{"auto", amd, nodelabel.TEESNP, "under AMD SEV-SNP"},
 		{"auto", intel, "", "TDX is not built"},
 		{"auto", plain, "", "no confidential guests: no /dev/sev"},
-		{plan.TEESNP, amd, plan.TEESNP, "under AMD SEV-SNP"},
-		{plan.TEESimulated, nil, plan.TEESimulated, "UNPROTECTED"},
+		{nodelabel.TEESNP, amd, nodelabel.TEESNP, "under AMD SEV-SNP"},
+		{nodelabel.TEESimulated, nil, nodelabel.TEESimulated, "UNPROTECTED"},
 		{"off", nil, "", "tee is off"},
 	} {
 		got, err := Choose(c.setting, func() hardware.Support { return *c.host })
 		var labels map[string]string
 		if c.kind != "" {
-			labels = map[string]string{plan.ConfidentialLabel: plan.ConfidentialRun, plan.TEELabel: c.kind}
+			labels = map[string]string{nodelabel.Confidential: nodelabel.ConfidentialRun, nodelabel.TEE: c.kind}
 		}
 		if err != nil || got.Kind != c.kind || !strings.Contains(got.Describe(), c.says) || !maps.Equal(got.Labels(), labels) || (got.CBit == 51) != (c.host == amd) {
 			t.Errorf("%s on %+v: %+v, %v", c.setting, c.host, got, err)
 		}
 	}
-	if _, err := Choose(plan.TEESNP, func() hardware.Support { return *plain }); !errors.Is(err, noSNP) {
+	if _, err := Choose(nodelabel.TEESNP, func() hardware.Support { return *plain }); !errors.Is(err, noSNP) {
 		t.Errorf("SEV-SNP on a host without it: %v", err)
 	}
 }

@@ -15,7 +15,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/protocol/config"
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/appspec"
-	"github.com/formthefog/formation/crdt/place/plan"
+	"github.com/formthefog/formation/crdt/nodelabel"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/internal/jsonfile"
 	"github.com/formthefog/formation/internal/whole"
@@ -35,7 +35,7 @@ type Terms struct {
 }
 
 // maxOperators limits the stored operators to the number that fits in the node record.
-const maxOperators = plan.MaxAcceptKeys
+const maxOperators = nodelabel.MaxAcceptKeys
 
 // Config has the dependencies of Terms. New calls neither function.
 type Config struct {
@@ -146,9 +146,9 @@ func (a *Terms) AcceptLabel() string {
 		owners = append(owners, a.operators...)
 	}
 	if a.Policy.Members && !a.acceptsAll() && a.cfg.View().Public() {
-		return plan.AcceptInvitedLabelOf(owners)
+		return nodelabel.AcceptInvitedOf(owners)
 	}
-	return plan.AcceptLabelOf(a.Policy.Any || a.Policy.Members, owners)
+	return nodelabel.AcceptOf(a.Policy.Any || a.Policy.Members, owners)
 }
 
 // IsOperator reports whether the configuration, a statement on the unix socket, or the root key has
@@ -180,10 +180,10 @@ func (a *Terms) NamedOperators(configured []byte) []byte {
 func (a *Terms) Labels() map[string]string {
 	perOwner, _ := config.ParseShare(a.cfg.Settings.MaxPerOwner) // Validate has checked it
 	v := a.cfg.View()
-	return plan.Terms{
+	return nodelabel.Terms{
 		Reserve:  crdt.Resources{CPUs: a.cfg.Settings.ReserveCPUs, Memory: uint64(a.cfg.Settings.ReserveMemory), Disk: uint64(a.cfg.Settings.ReserveDisk)},
 		PerOwner: perOwner, Operators: a.Operators(), Contact: a.cfg.Settings.Contact,
-		Refusals: a.Refusals.ToPublish(func(r plan.Refusal) bool {
+		Refusals: a.Refusals.ToPublish(func(r nodelabel.Refusal) bool {
 			return slices.ContainsFunc(v.InstancesOf(r.Owner), func(s appspec.Spec) bool { return r.Covers(&s) })
 		}),
 	}.Labels()

@@ -13,12 +13,12 @@ import (
 	"github.com/formthefog/formation/cmd/internal/protocol/text/progress"
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/appspec"
-	"github.com/formthefog/formation/crdt/place/plan"
+	"github.com/formthefog/formation/crdt/nodelabel"
 	storerun "github.com/formthefog/formation/store/run"
 )
 
 // A restored app that lacks secrets is held: it may open its data to everybody if it starts without
-// its password. See crdt.Spec.HeldFor.
+// its password. See appspec.Spec.HeldFor.
 
 // StillMissing returns held, or nil once each of its secrets is in have or is decided by given.
 // Unknown secrets count as complete as soon as there is any, so pass have only if the owner says so.
@@ -37,7 +37,7 @@ func StillMissing(held []string, have []crdt.Secret, given []Secret) []string {
 	return nil
 }
 
-// Provides reports whether s sets or gives up an entry of crdt.Spec.HeldFor.
+// Provides reports whether s sets or gives up an entry of appspec.Spec.HeldFor.
 func (s Secret) Provides(needed string) bool {
 	if storerun.IsVariablesSecret(needed) {
 		return storerun.IsVariablesSecret(s.Name) && (s.Env || s.Remove)
@@ -67,7 +67,7 @@ func UpdateHold(s *appspec.Spec, have []crdt.Secret, given []Secret) {
 // DropRestoresLabel lets older nodes run an instance again, once it waits for neither secrets nor data.
 func DropRestoresLabel(s *appspec.Spec) {
 	if len(s.HeldFor) == 0 && len(s.Restores) == 0 {
-		s.Labels = client.Edits{Drop: []string{plan.RestoresLabel}}.ApplyTo(s.Labels)
+		s.Labels = client.Edits{Drop: []string{nodelabel.Restores}}.ApplyTo(s.Labels)
 	}
 }
 

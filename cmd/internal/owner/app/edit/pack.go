@@ -11,8 +11,8 @@ import (
 	"github.com/formthefog/formation/cmd/internal/protocol/jobspec"
 	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/names"
+	"github.com/formthefog/formation/crdt/nodelabel"
 	"github.com/formthefog/formation/crdt/place"
-	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/crdt/reach"
 	"github.com/formthefog/formation/fogvm/guestwire"
 	"github.com/formthefog/formation/internal/lists"
@@ -27,7 +27,7 @@ func setSpecServices(s *appspec.Spec, root *store.Root) {
 	} else if s.Env[names.ServicesVariable] != "" {
 		s.Env = client.Edits{Drop: []string{names.ServicesVariable, guestwire.StoppedVariable}}.ApplyTo(s.Env)
 	}
-	setLabelIf(root.Run.NeedsServices(), s, plan.ServicesLabel, plan.ServicesRun)
+	setLabelIf(root.Run.NeedsServices(), s, nodelabel.Services, nodelabel.ServicesRun)
 }
 
 // setLabelIf gives a spec a label that its pack needs, and otherwise removes the label. It changes s.Labels in place.
@@ -53,9 +53,9 @@ func SetSpecPack(s *appspec.Spec, id cid.Cid, root *store.Root) {
 	s.VCPU, s.DiskBytes = root.Run.VCPU, root.Run.HostDisk()
 	s.SetMemory(root.Run.MemoryBytes, root.Run.BorrowedBytes)
 	s.Labels = maps.Clone(s.Labels)
-	setLabelIf(len(root.Run.Volumes) > 0, s, plan.VolumesLabel, plan.VolumesKept)
-	setLabelIf(root.Run.Image != "", s, plan.ImagesLabel, plan.ImagesRun)
-	setLabelIf(root.Run.NeedsMerging(), s, plan.MountsLabel, plan.MountsMerged)
+	setLabelIf(len(root.Run.Volumes) > 0, s, nodelabel.Volumes, nodelabel.VolumesKept)
+	setLabelIf(root.Run.Image != "", s, nodelabel.Images, nodelabel.ImagesRun)
+	setLabelIf(root.Run.NeedsMerging(), s, nodelabel.Mounts, nodelabel.MountsMerged)
 	setLabelIf(root.Arch != "", s, place.ArchLabel, root.Arch)
 	setSpecServices(s, root)
 	s.Partition = root.Run.Partition

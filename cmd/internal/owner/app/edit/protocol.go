@@ -12,8 +12,8 @@ import (
 	"github.com/formthefog/formation/cmd/internal/protocol/release"
 	"github.com/formthefog/formation/cmd/internal/protocol/text/usererr"
 	"github.com/formthefog/formation/crdt/appspec"
+	"github.com/formthefog/formation/crdt/nodelabel"
 	"github.com/formthefog/formation/crdt/place"
-	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/crdt/reach"
 	"github.com/formthefog/formation/internal/lists"
 )
@@ -70,7 +70,7 @@ func changesRelease(from, to appspec.Spec) bool {
 func (st *State) setProtocol(s *appspec.Spec) {
 	number := place.ProtocolIn(st.Spec.Labels)
 	if isNewRelease(st.Instance, st.Spec, *s) {
-		number = max(number, plan.Protocol)
+		number = max(number, nodelabel.Protocol)
 	}
 	if number > 0 {
 		s.Labels = client.Edits{Set: map[string]string{place.ProtocolLabel: strconv.Itoa(number)}}.ApplyTo(s.Labels)

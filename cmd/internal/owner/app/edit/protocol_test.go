@@ -14,8 +14,8 @@ import (
 	"github.com/formthefog/formation/cmd/internal/protocol/release"
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/appspec"
+	"github.com/formthefog/formation/crdt/nodelabel"
 	"github.com/formthefog/formation/crdt/place"
-	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/crdt/stmt"
 )
 
@@ -87,7 +87,7 @@ func TestOnlyANewReleaseNeedsTheProtocolNumber(t *testing.T) {
 				s.Dead.Store(s.older.Key, true)
 				err = s.sign(c.change)
 			}
-			if needs := place.ProtocolIn(s.spec().Labels); err != nil || (needs == plan.Protocol) != c.isRelease {
+			if needs := place.ProtocolIn(s.spec().Labels); err != nil || (needs == nodelabel.Protocol) != c.isRelease {
 				t.Errorf("the spec needs protocol %d: %v", needs, err)
 			}
 		})
@@ -108,7 +108,7 @@ func TestWhichOlderNodesHoldUpARelease(t *testing.T) {
 			s.mustSign(func(spec *appspec.Spec) { spec.Labels = map[string]string{name: value} })
 		}
 	}
-	addVolumes := label(plan.VolumesLabel, plan.VolumesKept)
+	addVolumes := label(nodelabel.Volumes, nodelabel.VolumesKept)
 	addCopies := func(s mixedSwarm) { s.mustSign(func(spec *appspec.Spec) { spec.Replicate = appspec.ReplicateSync }) }
 	nameNewer := func(s mixedSwarm) { s.mustSign(func(spec *appspec.Spec) { spec.Operators = []stmt.Key{s.newer.Key} }) }
 	toARM := changeOlder(func(n *crdt.Node) { n.Labels[place.ArchLabel] = "arm64" })
@@ -127,8 +127,8 @@ func TestWhichOlderNodesHoldUpARelease(t *testing.T) {
 		"live":                      {nil, true},
 		"draining":                  {steps{func(s mixedSwarm) { s.older.Drain() }}, true},
 		"too small":                 {steps{changeOlder(func(n *crdt.Node) { n.Total.Memory = 1 << 20 })}, true},
-		"witness":                   {steps{changeOlder(func(n *crdt.Node) { n.Labels[plan.WitnessLabel] = plan.WitnessVotes })}, false},
-		"closed to the owner":       {steps{changeOlder(func(n *crdt.Node) { n.Labels[plan.AcceptLabel] = plan.AcceptLabelOf(false, nil) })}, false},
+		"witness":                   {steps{changeOlder(func(n *crdt.Node) { n.Labels[nodelabel.Witness] = nodelabel.WitnessVotes })}, false},
+		"closed to the owner":       {steps{changeOlder(func(n *crdt.Node) { n.Labels[nodelabel.Accept] = nodelabel.AcceptOf(false, nil) })}, false},
 		"not named":                 {steps{nameNewer}, false},
 		"without a required label":  {steps{label("disk", "ssd")}, false},
 		"other processor":           {steps{toARM}, false},
@@ -167,7 +167,7 @@ func TestProtocolLabelStaysAndIsNoPartOfARelease(t *testing.T) {
 	}
 	s.Dead.Delete(s.older.Key)
 	s.mustSign(func(spec *appspec.Spec) { spec.Labels = nil })
-	if now := s.spec(); now.Generation != signed.Generation || place.ProtocolIn(now.Labels) != plan.Protocol {
+	if now := s.spec(); now.Generation != signed.Generation || place.ProtocolIn(now.Labels) != nodelabel.Protocol {
 		t.Errorf("an edit without the label has signed generation %d with %v", now.Generation, now.Labels)
 	}
 }

@@ -11,7 +11,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/protocol/release"
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/appspec"
-	"github.com/formthefog/formation/crdt/place/plan"
+	"github.com/formthefog/formation/crdt/nodelabel"
 	"github.com/formthefog/formation/crdt/seal"
 	"github.com/formthefog/formation/crdt/stmt"
 )
@@ -163,7 +163,7 @@ func DeleteWith(ctx context.Context, c *client.Client, au *crdt.Author, id strin
 	}
 	st := &State{}
 	var records [][]byte
-	if r.Spec.ID != "" && r.Spec.Labels[plan.TasksLabel] == "" {
+	if r.Spec.ID != "" && r.Spec.Labels[nodelabel.Tasks] == "" {
 		if st.records, err = findRecordSource(ctx, c, au, ""); err == nil {
 			records, err = signRecord(c, au, r)
 		}

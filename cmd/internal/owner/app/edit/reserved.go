@@ -6,10 +6,9 @@ import (
 
 	"github.com/formthefog/formation/cmd/internal/protocol/api"
 	"github.com/formthefog/formation/cmd/internal/protocol/appinfo"
-	"github.com/formthefog/formation/cmd/internal/protocol/nodelabel"
 	"github.com/formthefog/formation/cmd/internal/protocol/sitepass"
 	"github.com/formthefog/formation/cmd/internal/protocol/text/usererr"
-	"github.com/formthefog/formation/crdt/place/plan"
+	"github.com/formthefog/formation/crdt/nodelabel"
 	"github.com/formthefog/formation/internal/fence"
 	storerun "github.com/formthefog/formation/store/run"
 )
@@ -28,15 +27,15 @@ func RefuseReservedLabels(dropped []string, instance string) error {
 			return usererr.Errorf(api.ExitUsage, "--label: %.80s belongs to %s; nothing was changed", label, owner)
 		}
 		switch label {
-		case plan.HostsLabel:
+		case nodelabel.Hosts:
 			return refuse("the instance's hosts").Hint("to let any node run it: --on any")
 		case sitepass.Label:
 			return refuse("the password of the site").Hint("to open the site: {form site password rm %s}", instance)
-		case plan.CopiesLabel:
+		case nodelabel.Copies:
 			return refuse("the instance's copies").Hint("to end them: --replicate off")
 		case fence.Label:
 			return refuse("the instance's fence").Hint("to end it: --egress any --isolated=false --lifetime off")
-		case plan.BackupsLabel:
+		case nodelabel.Backups:
 			return refuse("the schedule of backups").Hint("to end it: {form backups off %s}", instance)
 		}
 		return refuse("form, which derives it from the instance's pack and settings").Hint("to see why a node does not run the instance: {form explain %s}", instance)

@@ -26,7 +26,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/protocol/text/usererr"
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/appspec"
-	"github.com/formthefog/formation/crdt/place/plan"
+	"github.com/formthefog/formation/crdt/nodelabel"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/fogvm/confidential/custody"
 	"github.com/formthefog/formation/fogvm/guestwire"
@@ -234,7 +234,7 @@ func informHolder(ctx context.Context, c *client.Client, i api.Instance, reports
 	}
 	var others []stmt.Key
 	for _, n := range hosts.Allowed() {
-		if slices.Contains(spec.Operators, n.Key) || n.Live != "dead" && n.Labels[plan.ConfidentialLabel] != "" {
+		if slices.Contains(spec.Operators, n.Key) || n.Live != "dead" && n.Labels[nodelabel.Confidential] != "" {
 			others = append(others, n.Key)
 		}
 	}

@@ -21,7 +21,7 @@ import (
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/names"
-	"github.com/formthefog/formation/crdt/place/plan"
+	"github.com/formthefog/formation/crdt/nodelabel"
 	"github.com/formthefog/formation/fogvm/guestwire"
 	"github.com/formthefog/formation/internal/codes"
 )
@@ -113,9 +113,9 @@ func Delete(ctx context.Context, c *client.Client, list ...api.Instance) (delete
 		if err := edit.DeleteWith(ctx, c, au, i.ID); err != nil {
 			return n, client.ExplainSignError("delete "+i.Name, i.Name, err)
 		}
-		if i.Spec.Labels[plan.VolumesLabel] == plan.VolumesKept && len(appinfo.PresentHosts(i)) == 0 {
+		if i.Spec.Labels[nodelabel.Volumes] == nodelabel.VolumesKept && len(appinfo.PresentHosts(i)) == 0 {
 			progress.Note(ctx, client.KindDisk, "no node ran %s at the end; if one did earlier, it keeps the volumes for seven days: {form restore --deleted %[1]s}", cmp.Or(i.RunsIn, i.Name))
-		} else if i.Spec.Labels[plan.VolumesLabel] == plan.VolumesKept {
+		} else if i.Spec.Labels[nodelabel.Volumes] == nodelabel.VolumesKept {
 			progress.Note(ctx, client.KindDisk, "nodes keep the volumes of %s for seven days: {form restore --deleted %[1]s}", cmp.Or(i.RunsIn, i.Name))
 		} else if appinfo.MayHaveWritten(i) {
 			progress.Note(ctx, client.KindDisk, "nodes keep the files that %s has written for seven days: {form restore --deleted %[1]s}", cmp.Or(i.RunsIn, i.Name))

@@ -11,11 +11,10 @@ import (
 	"github.com/formthefog/formation/cmd/internal/owner/conn/hosting"
 	"github.com/formthefog/formation/cmd/internal/protocol/api"
 	"github.com/formthefog/formation/cmd/internal/protocol/appinfo"
-	"github.com/formthefog/formation/cmd/internal/protocol/nodelabel"
 	"github.com/formthefog/formation/cmd/internal/protocol/text/phrase"
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/appspec"
-	"github.com/formthefog/formation/crdt/place/plan"
+	"github.com/formthefog/formation/crdt/nodelabel"
 	"github.com/formthefog/formation/crdt/reach"
 	"github.com/formthefog/formation/crdt/stmt"
 	storerun "github.com/formthefog/formation/store/run"
@@ -162,7 +161,7 @@ func (f nodeFacts) describe(n api.Node, keepers SecretKeepers) Reader {
 	add(false, canGet && hasPack && arePassedOn && !isRemembered && (spec.Replicas == 1 || spec.Partition == appspec.PartitionFence), mayHaveHad, []string{PartSecrets}, nil)
 	r.isFormer = !hasDataNow && hasData(r.Reads)
 	_, isIngress := n.Labels[nodelabel.Ingress]
-	add(false, isIngress && len(reach.IngressPorts(&spec)) > 0 && plan.ServesSite(n.Labels, &spec), "is an ingress, "+seesTraffic, []string{PartTraffic}, nil)
+	add(false, isIngress && len(reach.IngressPorts(&spec)) > 0 && nodelabel.ServesSite(n.Labels, &spec), "is an ingress, "+seesTraffic, []string{PartTraffic}, nil)
 
 	if named, err := stmt.OperatorsOf(n.OperatorsStatement, f.signed.Network(), n.Key); err == nil { // else it names none
 		r.Operators = named
@@ -189,10 +188,10 @@ func futureHosts(hosts hosting.List, root stmt.Key) (out []Reader) {
 	}
 	switch {
 	case len(spec.Operators) == 0:
-		willing := slices.DeleteFunc(slices.Clone(hosts.Nodes), func(n api.Node) bool { return n.Live == "dead" || !plan.Welcomes(n.Labels, &spec) })
+		willing := slices.DeleteFunc(slices.Clone(hosts.Nodes), func(n api.Node) bool { return n.Live == "dead" || !nodelabel.Welcomes(n.Labels, &spec) })
 		why := "it names no hosts, so every node that joins may run it; " + phrase.Count(len(willing), "node") + " would now"
 		out = append(out, Reader{Kind: ReaderAnyNode, Why: why}.reading([]string{PartFiles, PartSettings}, allParts))
-	case spec.Labels[plan.HostsLabel] == "": // an earlier version of form has named the hosts
+	case spec.Labels[nodelabel.Hosts] == "": // an earlier version of form has named the hosts
 		r := Reader{Kind: ReaderVoucher, Key: root, Name: "the network's root key", Why: "can make any node a host, by assigning it to a named operator"}
 		out = append(out, r.reading([]string{PartSettings}, allParts))
 	}

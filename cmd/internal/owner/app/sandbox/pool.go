@@ -17,7 +17,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/owner/pack/packs"
 	"github.com/formthefog/formation/cmd/internal/protocol/api"
 	"github.com/formthefog/formation/cmd/internal/protocol/text/progress"
-	"github.com/formthefog/formation/crdt/place/plan"
+	"github.com/formthefog/formation/crdt/nodelabel"
 	"github.com/formthefog/formation/fogvm/guestwire/sandboxwire"
 	"github.com/formthefog/formation/internal/codes"
 	"github.com/formthefog/formation/internal/fence"
@@ -279,7 +279,7 @@ func (p *Pool) start(ctx context.Context, c *client.Client, r Request, makeRoom 
 	}
 	s.Limit = s.Fence.Egress
 	s.setEgress(r.Egress)
-	s.Labels = client.Edits{Set: map[string]string{plan.TasksLabel: plan.TasksRun}}.ApplyTo(s.Labels)
+	s.Labels = client.Edits{Set: map[string]string{nodelabel.Tasks: nodelabel.TasksRun}}.ApplyTo(s.Labels)
 	s.setTimeout(startLimit)
 	release, err := awaitSigningSlot(ctx, c)
 	if err != nil {

@@ -16,7 +16,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/owner/conn/client/clienttest"
 	"github.com/formthefog/formation/cmd/internal/protocol/api"
 	"github.com/formthefog/formation/crdt/appspec"
-	"github.com/formthefog/formation/crdt/place/plan"
+	"github.com/formthefog/formation/crdt/nodelabel"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/fogvm/guestwire"
 	"github.com/formthefog/formation/fogvm/guestwire/sandboxwire"
@@ -40,7 +40,7 @@ func addSandbox(t *testing.T, c *client.Client, name string, r Record, timeout t
 		Policy:   appspec.Policy{Name: name, Replicas: 1},
 		Settings: appspec.Settings{Pack: clienttest.SomePack, VCPU: 1, MemoryBytes: 256 << 20, DiskBytes: 1 << 30},
 		Orders:   appspec.Orders{Phase: appspec.PhaseRunning},
-		Labels:   map[string]string{plan.TasksLabel: plan.TasksRun},
+		Labels:   map[string]string{nodelabel.Tasks: nodelabel.TasksRun},
 	}}
 	s.SetFence(fence.Closed)
 	s.setEgress(fence.None)
@@ -66,10 +66,10 @@ func TestNoVerbTouchesAnotherInstance(t *testing.T) {
 	c := n.Dial()
 	for name, spoil := range map[string]func(*appspec.Spec){
 		"no-record":     func(s *appspec.Spec) { s.Unknown = nil },
-		"no-label":      func(s *appspec.Spec) { delete(s.Labels, plan.TasksLabel) },
+		"no-label":      func(s *appspec.Spec) { delete(s.Labels, nodelabel.Tasks) },
 		"copied-record": func(s *appspec.Spec) { s.Name += "-2" },
 		"builder":       func(s *appspec.Spec) { s.Env = map[string]string{guestwire.TaskVariable: "x"} },
-		"volumes":       func(s *appspec.Spec) { s.Labels[plan.VolumesLabel] = plan.VolumesKept },
+		"volumes":       func(s *appspec.Spec) { s.Labels[nodelabel.Volumes] = nodelabel.VolumesKept },
 	} {
 		addSandbox(t, c, name+"-expired", Record{Started: time.Now()}, -time.Hour, spoil)
 		s := addSandbox(t, c, name, Record{Started: time.Now()}, time.Hour, spoil)

@@ -15,7 +15,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/protocol/api"
 	"github.com/formthefog/formation/cmd/internal/protocol/text/usererr"
 	"github.com/formthefog/formation/crdt/appspec"
-	"github.com/formthefog/formation/crdt/place/plan"
+	"github.com/formthefog/formation/crdt/nodelabel"
 	"github.com/formthefog/formation/store"
 )
 
@@ -71,7 +71,7 @@ func refuseApp(ctx context.Context, c *client.Client, name string, pack cid.Cid,
 		return err
 	}
 	isApp := func(s appspec.Spec) bool {
-		return s.Labels[plan.TasksLabel] == "" && (s.Name == root.Name || s.Pack == pack.String() || s.Fallback.Pack == pack.String())
+		return s.Labels[nodelabel.Tasks] == "" && (s.Name == root.Name || s.Pack == pack.String() || s.Fallback.Pack == pack.String())
 	}
 	if slices.ContainsFunc(au.Instances(), isApp) {
 		return usererr.Errorf(api.ExitNotAllowed, "the template %s is the pack of an app, whose code the key of sandboxes may not read", name).

@@ -20,7 +20,7 @@ import (
 	"github.com/formthefog/formation/internal/lists"
 )
 
-// The entries of crdt.Spec.Build start with these words.
+// The entries of appspec.Spec.Build start with these words.
 const (
 	builtFile   = "file="   // relative to the folder, or farFile
 	builtTarget = "target=" // a stage
@@ -33,7 +33,7 @@ const farFile = "?"
 // shippedFolder is what PrepareBuild adds to a request. It is zero unless a folder is built.
 type shippedFolder struct {
 	origin *origin
-	flags  []string // the next crdt.Spec.Build
+	flags  []string // the next appspec.Spec.Build
 	name   string   // of the instance whose flags the build has taken, or ""
 }
 

@@ -18,7 +18,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/protocol/text/usererr"
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/appspec"
-	"github.com/formthefog/formation/crdt/place/plan"
+	"github.com/formthefog/formation/crdt/nodelabel"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/fogvm/confidential/custody"
 	"github.com/formthefog/formation/store"
@@ -167,7 +167,7 @@ func checkConfidentialHosts(ctx context.Context, c *client.Client, s appspec.Spe
 	var able []string
 	simulates := false
 	for _, n := range nodes {
-		simulates = simulates || n.Labels[plan.TEELabel] == plan.TEESimulated
+		simulates = simulates || n.Labels[nodelabel.TEE] == nodelabel.TEESimulated
 		if !grant.Fits(s.Labels, n.Labels) {
 			continue
 		}

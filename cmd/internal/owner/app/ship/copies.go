@@ -13,8 +13,8 @@ import (
 	"github.com/formthefog/formation/cmd/internal/protocol/appinfo"
 	"github.com/formthefog/formation/cmd/internal/protocol/text/progress"
 	"github.com/formthefog/formation/crdt/appspec"
+	"github.com/formthefog/formation/crdt/nodelabel"
 	"github.com/formthefog/formation/crdt/place"
-	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/internal/lists"
 	"github.com/formthefog/formation/store"
@@ -24,7 +24,7 @@ import (
 // defaultCopies returns the setting of an instance for which nobody has chosen one. Several replicas without volumes
 // are a sign that none has data, and a sandbox ends with its node.
 func defaultCopies(root *store.Root, s appspec.Spec) storerun.Replication {
-	if len(root.Run.Volumes) == 0 && (storesNothing(root) || s.Replicas > 1 || s.Labels[plan.TasksLabel] != "") {
+	if len(root.Run.Volumes) == 0 && (storesNothing(root) || s.Replicas > 1 || s.Labels[nodelabel.Tasks] != "") {
 		return storerun.Replication{}
 	}
 	return storerun.Replication{Mode: storerun.ReplicateSync}
@@ -53,9 +53,9 @@ func setCopies(s *appspec.Spec, r storerun.Replication) {
 		return
 	}
 	s.Replicate, s.Copies = r.Mode, r.Copies
-	edit := client.Edits{Drop: []string{plan.CopiesLabel}}
+	edit := client.Edits{Drop: []string{nodelabel.Copies}}
 	if r.IsOn() {
-		edit.Set = map[string]string{plan.CopiesLabel: plan.CopiesKept}
+		edit.Set = map[string]string{nodelabel.Copies: nodelabel.CopiesKept}
 	}
 	s.Labels = edit.ApplyTo(s.Labels)
 }

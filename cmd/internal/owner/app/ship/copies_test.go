@@ -14,14 +14,14 @@ import (
 	"github.com/formthefog/formation/cmd/internal/protocol/backups/backup"
 	"github.com/formthefog/formation/cmd/internal/protocol/text/progress"
 	"github.com/formthefog/formation/crdt/appspec"
-	"github.com/formthefog/formation/crdt/place/plan"
+	"github.com/formthefog/formation/crdt/nodelabel"
 	"github.com/formthefog/formation/crdt/stmt"
 	storerun "github.com/formthefog/formation/store/run"
 )
 
 func expectCopies(t *testing.T, when string, s appspec.Spec, want string) {
 	t.Helper()
-	if got := ship.CopiesOf(s).String(); got != want || (s.Labels[plan.CopiesLabel] != "") != s.HasCopies() {
+	if got := ship.CopiesOf(s).String(); got != want || (s.Labels[nodelabel.Copies] != "") != s.HasCopies() {
 		t.Errorf("%s: the copies are %q with the labels %v, want %q", when, got, s.Labels, want)
 	}
 }

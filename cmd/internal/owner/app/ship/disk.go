@@ -21,7 +21,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/protocol/text/progress"
 	"github.com/formthefog/formation/cmd/internal/protocol/text/usererr"
 	"github.com/formthefog/formation/crdt/appspec"
-	"github.com/formthefog/formation/crdt/place/plan"
+	"github.com/formthefog/formation/crdt/nodelabel"
 	"github.com/formthefog/formation/store"
 )
 
@@ -45,7 +45,7 @@ type DiskChoice struct {
 // Apply sets the disk in a spec, unless the spec already resolves to that disk: any change reboots
 // the replicas.
 func (d DiskChoice) Apply(s *appspec.Spec) {
-	if plan.Incarnation(s, s.Pack) != d.Name {
+	if appspec.Incarnation(s, s.Pack) != d.Name {
 		s.NameDisk(d.Name)
 	}
 	s.DiskBytes = max(s.DiskBytes, d.grownSize)
@@ -61,7 +61,7 @@ func chooseDisk(ctx context.Context, c *client.Client, s *store.Store, old appsp
 	if old.ID == "" {
 		return choice, nil
 	}
-	present := plan.Incarnation(&old, old.Pack)
+	present := appspec.Incarnation(&old, old.Pack)
 	files, oldVolumes := packs.SameFiles, root.Run.VolumeBytes()
 	isLowered := false // the owner asks for a smaller disk than in the present pack
 	if old.Pack != id.String() {
@@ -142,7 +142,7 @@ func chooseDisk(ctx context.Context, c *client.Client, s *store.Store, old appsp
 	if !keep {
 		choice.replaces = true
 		choice.note = replacedDiskNote(old.Name, !o.NewDisk, old.Pack != choice.pack.String())
-		if old.Labels[plan.VolumesLabel] == plan.VolumesKept {
+		if old.Labels[nodelabel.Volumes] == nodelabel.VolumesKept {
 			choice.note = advice.Textf("%s keeps its volumes; files that it wrote elsewhere stay on its old disk, which is set aside for seven days\nhint: to list such disks: {form disk ls %[1]s}", old.Name)
 			if old.Pack != choice.pack.String() {
 				choice.note = advice.Textf("%s\nhint: to undo this release: {form rollback %s}", choice.note, old.Name)

@@ -18,7 +18,7 @@ import (
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/names"
-	"github.com/formthefog/formation/crdt/place/plan"
+	"github.com/formthefog/formation/crdt/nodelabel"
 	"github.com/formthefog/formation/crdt/reach"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/fogvm/confidential/custody"
@@ -352,7 +352,7 @@ func (p *Plan) setInherited(s *appspec.Spec) {
 		s.JobsPaused = true
 	}
 	if p.inheritedBackups != (appspec.Backups{}) {
-		s.Backups, s.Labels = p.inheritedBackups, client.Edits{Set: map[string]string{plan.BackupsLabel: plan.BackupsMade}}.ApplyTo(s.Labels)
+		s.Backups, s.Labels = p.inheritedBackups, client.Edits{Set: map[string]string{nodelabel.Backups: nodelabel.BackupsMade}}.ApplyTo(s.Labels)
 	}
 }
 

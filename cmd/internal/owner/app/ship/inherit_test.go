@@ -16,7 +16,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/protocol/sitepass"
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/appspec"
-	"github.com/formthefog/formation/crdt/place/plan"
+	"github.com/formthefog/formation/crdt/nodelabel"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/fogvm/confidential/custody"
 	"github.com/formthefog/formation/internal/domain"
@@ -27,7 +27,7 @@ func TestAShipInheritsFromTheDeletedInstanceOfItsNameOrDomain(t *testing.T) {
 	n := clienttest.NewNode(t)
 	c, host := n.Dial(), []stmt.Key{stmt.KeyOf(clienttest.NodeKey)}
 	must(t, n.State.SetNode(t.Context(), crdt.Node{Addrs: n.Addrs, Total: crdt.Resources{CPUs: 8, Memory: 1 << 36, Disk: 1 << 40}, Labels: map[string]string{
-		plan.HostsLabel: plan.HostsNamed, sitepass.Label: sitepass.Checked, plan.FeaturesLabel: plan.OwnFeatures,
+		nodelabel.Hosts: nodelabel.HostsNamed, sitepass.Label: sitepass.Checked, nodelabel.Features: nodelabel.OwnFeatures,
 	}}))
 	file := func(host string) owndomain.Edit {
 		return owndomain.Edit{HasFile: true, File: []domain.Rule{{Host: host, Port: 80}}}

@@ -20,6 +20,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/protocol/jobspec"
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/appspec"
+	"github.com/formthefog/formation/crdt/nodelabel"
 	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/store"
 	storerun "github.com/formthefog/formation/store/run"
@@ -44,7 +45,7 @@ func TestAShipThatChangesOnlyJobsRestartsNothing(t *testing.T) {
 	c := n.Dial()
 	plain := clienttest.PutPack(t, c, "a")
 	first := withJob(t, c, plain, "@daily")
-	must(t, n.State.SetNode(t.Context(), crdt.Node{Addrs: n.Addrs, Labels: map[string]string{plan.FeaturesLabel: plan.OwnFeatures}, Holds: []string{first.String()}}))
+	must(t, n.State.SetNode(t.Context(), crdt.Node{Addrs: n.Addrs, Labels: map[string]string{nodelabel.Features: nodelabel.OwnFeatures}, Holds: []string{first.String()}}))
 	id := shiptest.Apply(t, c, ship.Request{Pack: first})
 	before := n.Instances()[0]
 	i, err := c.API().Instance(t.Context(), id)
@@ -68,7 +69,7 @@ func TestAShipThatChangesOnlyJobsRestartsNothing(t *testing.T) {
 		for _, name := range slices.Sorted(maps.Keys(s.Jobs)) {
 			got = append(got, name, s.Jobs[name].Cron)
 		}
-		if restarts := plan.RestartToken(&s) != plan.RestartToken(&before); strings.Join(got, " ") != step.want || restarts != (step.r.Overrides != nil) || s.Labels[plan.JobsLabel] == "" {
+		if restarts := plan.RestartToken(&s) != plan.RestartToken(&before); strings.Join(got, " ") != step.want || restarts != (step.r.Overrides != nil) || s.Labels[nodelabel.Jobs] == "" {
 			t.Errorf("got %q, want %q; restarts: %v; labels: %v", got, step.want, restarts, s.Labels)
 		}
 	}

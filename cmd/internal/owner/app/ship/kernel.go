@@ -17,7 +17,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/protocol/appinfo"
 	"github.com/formthefog/formation/cmd/internal/protocol/text/progress"
 	"github.com/formthefog/formation/cmd/internal/protocol/text/usererr"
-	"github.com/formthefog/formation/crdt/place/plan"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/store"
 )
@@ -78,7 +78,7 @@ func upgradeKernel(ctx context.Context, c *client.Client, i api.Instance) (done 
 		if err != nil {
 			return err
 		}
-		swap := &Swap{From: present.String(), Disk: plan.Incarnation(&spec, spec.Pack), verb: edit.VerbUpgrade}
+		swap := &Swap{From: present.String(), Disk: appspec.Incarnation(&spec, spec.Pack), verb: edit.VerbUpgrade}
 		shipped, err := Run(ctx, c, Request{Pack: next, Instance: i.ID, KeepDisk: true, InPlace: true, Swap: swap})
 		done.Plan = shipped.Plan
 		return err

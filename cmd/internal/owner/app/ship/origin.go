@@ -92,7 +92,7 @@ func openOrigin(c *client.Client, s appspec.Spec) (*origin, error) {
 	return &o, nil
 }
 
-// sealOrigin returns a crdt.Spec.Origin. It is "" if even one path is too long.
+// sealOrigin returns a appspec.Spec.Origin. It is "" if even one path is too long.
 func sealOrigin(o origin, owner stmt.Key, delegates []stmt.Key) (string, error) {
 	text, err := json.Marshal(o)
 	switch {
@@ -116,7 +116,7 @@ func sealOrigin(o origin, owner stmt.Key, delegates []stmt.Key) (string, error) 
 }
 
 // planOrigin refuses a pack of another origin, unless the request names the instance. It returns the instance's next
-// crdt.Spec.Origin.
+// appspec.Spec.Origin.
 func planOrigin(ctx context.Context, c *client.Client, p *Plan, owner stmt.Key) (string, error) {
 	r, now := p.request, cmp.Or(p.request.folder.origin, p.request.Project.origin)
 	if image := r.Draft.Repository(); image != "" {

@@ -20,8 +20,8 @@ import (
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/names"
+	"github.com/formthefog/formation/crdt/nodelabel"
 	"github.com/formthefog/formation/crdt/place"
-	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/internal/lists"
 	"github.com/formthefog/formation/store"
 	storerun "github.com/formthefog/formation/store/run"
@@ -183,7 +183,7 @@ func earlierOverrides(ctx context.Context, c *client.Client, s *store.Store, spe
 	if ctx.Err() != nil || next.Run.Image == "" {
 		return nil, ctx.Err()
 	}
-	if spec.Labels[plan.VolumesLabel] == plan.VolumesKept {
+	if spec.Labels[nodelabel.Volumes] == nodelabel.VolumesKept {
 		return nil, usererr.Errorf(api.ExitFailed, "%s has volumes, but the pack that declares them cannot be found", spec.Name).
 			Hint("try again when its node answers, or repeat its --volume and other flags and add --reset")
 	}

@@ -12,8 +12,8 @@ import (
 	"github.com/formthefog/formation/cmd/internal/protocol/appinfo"
 	"github.com/formthefog/formation/cmd/internal/protocol/text/usererr"
 	"github.com/formthefog/formation/crdt/appspec"
+	"github.com/formthefog/formation/crdt/nodelabel"
 	"github.com/formthefog/formation/crdt/place"
-	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/crdt/reach"
 	"github.com/formthefog/formation/internal/lists"
 )
@@ -96,7 +96,7 @@ func firstNetworks(project string, isOlder bool, mine []appspec.Spec) []string {
 // listSiblings returns the services of a project, without its tasks and copies.
 func listSiblings(mine []appspec.Spec, project string) []appspec.Spec {
 	return lists.Filter(mine, func(s appspec.Spec) bool {
-		return s.Env[appinfo.ProjectVariable] == project && s.Labels[plan.TasksLabel] == "" && !s.Private
+		return s.Env[appinfo.ProjectVariable] == project && s.Labels[nodelabel.Tasks] == "" && !s.Private
 	})
 }
 
@@ -108,7 +108,7 @@ func (r Reach) apply(s *appspec.Spec, networks []string) {
 	if r.Private != nil {
 		s.Private = *r.Private
 	}
-	isOlder := place.ProtocolIn(s.Labels) < plan.Protocol
+	isOlder := place.ProtocolIn(s.Labels) < nodelabel.Protocol
 	if was.ID != "" && (isOlder && edit.NarrowsReach(was, *s) || s.IsConfidential() && s.Private != was.Private) {
 		s.Restart++
 	}

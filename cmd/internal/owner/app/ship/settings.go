@@ -23,12 +23,12 @@ import (
 	"github.com/formthefog/formation/cmd/internal/protocol/api"
 	"github.com/formthefog/formation/cmd/internal/protocol/appinfo"
 	"github.com/formthefog/formation/cmd/internal/protocol/jobspec"
-	"github.com/formthefog/formation/cmd/internal/protocol/nodelabel"
 	"github.com/formthefog/formation/cmd/internal/protocol/release"
 	"github.com/formthefog/formation/cmd/internal/protocol/text/usererr"
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/authors"
+	"github.com/formthefog/formation/crdt/nodelabel"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/crdt/variable"
 	"github.com/formthefog/formation/internal/fence"
@@ -62,7 +62,7 @@ type Settings struct {
 	SSHKeys     []string
 	KeepSSHKeys bool     // the instance keeps its keys instead
 	kitKeys     []string // see ChooseSSHKeys
-	// Needs replaces crdt.Spec.Needs, unless it is nil.
+	// Needs replaces appspec.Spec.Needs, unless it is nil.
 	Needs []string
 }
 

@@ -15,7 +15,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/protocol/api"
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/appspec"
-	"github.com/formthefog/formation/crdt/place/plan"
+	"github.com/formthefog/formation/crdt/nodelabel"
 	"github.com/formthefog/formation/store"
 	storerun "github.com/formthefog/formation/store/run"
 )
@@ -86,7 +86,7 @@ func TestAShipReplacesOnlyAnEqualAddedJobAndARollbackReturnsIt(t *testing.T) {
 	t.Parallel()
 	n := clienttest.NewNode(t)
 	c := n.Dial()
-	must(t, n.State.SetNode(t.Context(), crdt.Node{Addrs: n.Addrs, Labels: map[string]string{plan.FeaturesLabel: plan.OwnFeatures}}))
+	must(t, n.State.SetNode(t.Context(), crdt.Node{Addrs: n.Addrs, Labels: map[string]string{nodelabel.Features: nodelabel.OwnFeatures}}))
 	first, second := clienttest.PutPack(t, c, "a"), clienttest.PutPack(t, c, "b")
 	var built store.Root
 	built.Run.Jobs = []storerun.Job{{Name: "dump", Cron: "@hourly", Command: []string{"true"}}}

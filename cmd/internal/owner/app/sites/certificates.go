@@ -14,13 +14,12 @@ import (
 	"github.com/formthefog/formation/cmd/internal/owner/conn/client"
 	"github.com/formthefog/formation/cmd/internal/owner/conn/hosting"
 	"github.com/formthefog/formation/cmd/internal/protocol/api"
-	"github.com/formthefog/formation/cmd/internal/protocol/nodelabel"
 	"github.com/formthefog/formation/cmd/internal/protocol/sitecert"
 	"github.com/formthefog/formation/cmd/internal/protocol/text/progress"
 	"github.com/formthefog/formation/cmd/internal/protocol/text/usererr"
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/appspec"
-	"github.com/formthefog/formation/crdt/place/plan"
+	"github.com/formthefog/formation/crdt/nodelabel"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/internal/lists"
 )
@@ -72,7 +71,7 @@ func (cs certificates) listIngresses(ctx context.Context) (all, own []stmt.Key, 
 			continue
 		}
 		isConfirmed := slices.ContainsFunc(au.Devices(), func(d crdt.Device) bool { return d.Node && d.Key == n.Key })
-		saysSo := slices.Contains(n.Operators, cs.owner) || plan.IsOperatorIn(n.Labels, cs.owner)
+		saysSo := slices.Contains(n.Operators, cs.owner) || nodelabel.IsOperatorIn(n.Labels, cs.owner)
 		all = append(all, n.Key)
 		if isConfirmed || isProven(n.Key) || saysSo && trustsAll || n.Self && c.IsLocal() {
 			own = append(own, n.Key)

@@ -17,11 +17,10 @@ import (
 	"github.com/formthefog/formation/cmd/internal/owner/conn/client"
 	"github.com/formthefog/formation/cmd/internal/protocol/api"
 	"github.com/formthefog/formation/cmd/internal/protocol/appinfo"
-	"github.com/formthefog/formation/cmd/internal/protocol/nodelabel"
 	"github.com/formthefog/formation/cmd/internal/protocol/sitecert"
 	"github.com/formthefog/formation/cmd/internal/protocol/text/progress"
 	"github.com/formthefog/formation/crdt/appspec"
-	"github.com/formthefog/formation/crdt/place/plan"
+	"github.com/formthefog/formation/crdt/nodelabel"
 	"github.com/formthefog/formation/crdt/reach"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/internal/codes"
@@ -77,8 +76,8 @@ func Ask(ctx context.Context, c *client.Client, i api.Instance) (Survey, error) 
 	var own, others []api.Node
 	for _, n := range nodes {
 		switch _, isIngress := n.Labels[nodelabel.Ingress]; {
-		case !isIngress || n.Live == "dead" || !plan.ServesSite(n.Labels, spec):
-		case slices.Contains(n.Operators, i.Owner) || plan.IsOperatorIn(n.Labels, i.Owner):
+		case !isIngress || n.Live == "dead" || !nodelabel.ServesSite(n.Labels, spec):
+		case slices.Contains(n.Operators, i.Owner) || nodelabel.IsOperatorIn(n.Labels, i.Owner):
 			own = append(own, n)
 		default:
 			others = append(others, n)

@@ -26,7 +26,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/protocol/text/usererr"
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/appspec"
-	"github.com/formthefog/formation/crdt/place/plan"
+	"github.com/formthefog/formation/crdt/nodelabel"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/fogvm/guestwire"
 	"github.com/formthefog/formation/store"
@@ -176,7 +176,7 @@ func signBuilder(ctx context.Context, c *client.Client, s *store.Store, au *crdt
 		Policy: appspec.Policy{Name: "builder-" + t.ID[:6], Replicas: 1},
 		Orders: appspec.Orders{Phase: appspec.PhaseRunning},
 		Env:    map[string]string{guestwire.TaskVariable: t.String()},
-		Labels: map[string]string{plan.TasksLabel: plan.TasksRun},
+		Labels: map[string]string{nodelabel.Tasks: nodelabel.TasksRun},
 	}
 	edit.SetSpecPack(&spec, pack, root)
 	spec.VCPU, spec.MemoryBytes = where.size.CPUs, where.size.Memory

@@ -16,8 +16,8 @@ import (
 	"github.com/formthefog/formation/cmd/internal/protocol/text/usererr"
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/appspec"
+	"github.com/formthefog/formation/crdt/nodelabel"
 	"github.com/formthefog/formation/crdt/place"
-	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/crdt/stmt"
 )
 
@@ -97,7 +97,7 @@ func listBuildHosts(ctx context.Context, c *client.Client, site packer.Site, ins
 	// Any node can say that the owner operates it. That counts only for the node that the user has chosen
 	// to connect to, in a network without strangers. A fenced owner has no node of its own, and got that address with its kit.
 	isOwn := func(n api.Node) bool {
-		saysSo := site.Fenced || slices.Contains(n.Operators, s.Owner) || plan.IsOperatorIn(n.Labels, s.Owner)
+		saysSo := site.Fenced || slices.Contains(n.Operators, s.Owner) || nodelabel.IsOperatorIn(n.Labels, s.Owner)
 		return n.Key == self.Node.Key && (c.IsLocal() || saysSo && !self.Network.Public && !self.Network.Open)
 	}
 	nodes = slices.DeleteFunc(nodes, func(n api.Node) bool { return !isProven(n.Key) && (isNamed || !isOwn(n)) })
@@ -132,8 +132,8 @@ type builderPlace struct {
 // sizeBuilder takes a part of what a node has free, within its limit for one owner. why is "" if it fits.
 func sizeBuilder(n api.Node, owner stmt.Key, idle *appspec.Spec) (size crdt.Resources, why string) {
 	free := crdt.Resources{CPUs: n.CPUs, Memory: *cmp.Or(n.FreeMemory, &n.Memory), Disk: *cmp.Or(n.FreeDisk, &n.Disk)}
-	_, most := plan.LimitsIn(n.Labels)
-	if !plan.IsOperatorIn(n.Labels, owner) {
+	_, most := nodelabel.LimitsIn(n.Labels)
+	if !nodelabel.IsOperatorIn(n.Labels, owner) {
 		free.CPUs = min(free.CPUs, cmp.Or(most.CPUs, free.CPUs))
 		free.Memory = min(free.Memory, cmp.Or(most.Memory, free.Memory))
 		free.Disk = min(free.Disk, cmp.Or(most.Disk, free.Disk))

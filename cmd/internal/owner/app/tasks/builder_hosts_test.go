@@ -12,8 +12,8 @@ import (
 	"github.com/formthefog/formation/cmd/internal/protocol/api"
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/appspec"
+	"github.com/formthefog/formation/crdt/nodelabel"
 	"github.com/formthefog/formation/crdt/place"
-	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/crdt/stmt"
 )
 
@@ -92,7 +92,7 @@ func TestTheLocalNodeBuildsForItsFirstUser(t *testing.T) {
 	must(t, err)
 	n := api.Node{
 		Key: stmt.KeyOf(clienttest.Key(10)), CPUs: 4, Memory: 8 << 30, Disk: 1 << 40,
-		Labels: map[string]string{plan.AcceptLabel: plan.AcceptLabelOf(false, nil)},
+		Labels: map[string]string{nodelabel.Accept: nodelabel.AcceptOf(false, nil)},
 	}
 	for _, n.Self = range []bool{true, false} {
 		if _, err := placeBuilder(t.Context(), c, au, []api.Node{n}, ""); (err == nil) != n.Self {

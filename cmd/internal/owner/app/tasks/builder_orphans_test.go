@@ -7,7 +7,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/owner/conn/client/clienttest"
 	"github.com/formthefog/formation/cmd/internal/protocol/api"
 	"github.com/formthefog/formation/crdt/appspec"
-	"github.com/formthefog/formation/crdt/place/plan"
+	"github.com/formthefog/formation/crdt/nodelabel"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/fogvm/guestwire"
 )
@@ -26,7 +26,7 @@ func TestARetryGetsTheCacheOfAKilledBuild(t *testing.T) {
 			Settings: appspec.Settings{Pack: clienttest.SomePack, DiskBytes: builderDisk + minBuilderCache},
 			Orders:   appspec.Orders{Phase: appspec.PhaseRunning},
 			Env:      map[string]string{guestwire.TaskVariable: task.String()},
-			Labels:   map[string]string{plan.TasksLabel: plan.TasksRun},
+			Labels:   map[string]string{nodelabel.Tasks: nodelabel.TasksRun},
 		})
 		must(t, err)
 		_, err = c.API().Submit(ctx, raws)

@@ -22,8 +22,8 @@ import (
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/names"
+	"github.com/formthefog/formation/crdt/nodelabel"
 	"github.com/formthefog/formation/crdt/place"
-	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/fogvm/guestwire"
 	"github.com/formthefog/formation/internal/codes"
@@ -81,7 +81,7 @@ func makeTaskSpec(source appspec.Spec, t guestwire.Task, r taskRequest) appspec.
 		s.Name = r.Instance.Name[:min(len(r.Instance.Name), appspec.MaxWord-len(suffix))] + suffix
 		s.Env = client.Edits{Set: map[string]string{appinfo.ServiceVariable: r.Instance.Service}, Drop: []string{names.ServicesVariable}}.ApplyTo(s.Env)
 	}
-	s.Labels = client.Edits{Set: map[string]string{plan.TasksLabel: plan.TasksRun}, Drop: []string{plan.VolumesLabel, plan.CopiesLabel}}.ApplyTo(source.Labels)
+	s.Labels = client.Edits{Set: map[string]string{nodelabel.Tasks: nodelabel.TasksRun}, Drop: []string{nodelabel.Volumes, nodelabel.Copies}}.ApplyTo(source.Labels)
 	s.SetFence(source.Fence.Network())
 	r.hosts.Apply(&s)
 	if r.root != nil {
@@ -93,7 +93,7 @@ func makeTaskSpec(source appspec.Spec, t guestwire.Task, r taskRequest) appspec.
 		}
 		s.Pack, s.VCPU, s.DiskBytes = r.pack.String(), r.root.Run.VCPU, r.root.Run.DiskBytes
 		s.SetMemory(r.root.Run.MemoryBytes, r.root.Run.BorrowedBytes)
-	} else if source.Labels[plan.VolumesLabel] != "" {
+	} else if source.Labels[nodelabel.Volumes] != "" {
 		s.DiskBytes = min(s.DiskBytes, TaskDisk)
 	}
 	s.DiskBytes = cmp.Or(r.Disk, s.DiskBytes)

@@ -6,7 +6,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/owner/app/ship"
 	"github.com/formthefog/formation/cmd/internal/owner/app/ship/shiptest"
 	"github.com/formthefog/formation/cmd/internal/owner/conn/client/clienttest"
-	"github.com/formthefog/formation/crdt/place/plan"
+	"github.com/formthefog/formation/crdt/nodelabel"
 	"github.com/formthefog/formation/fogvm/guestwire"
 )
 
@@ -30,7 +30,7 @@ func TestATaskHasNoCopies(t *testing.T) {
 	c := n.Dial()
 	shiptest.Apply(t, c, ship.Request{Pack: clienttest.PutDatabase(t, c, "db", "sync copies=2")})
 	task := makeTaskSpec(n.Instances()[0], guestwire.Task{ID: "abcdefgh"}, taskRequest{})
-	if task.Replicate != "" || task.Copies != 0 || task.Labels[plan.CopiesLabel] != "" {
+	if task.Replicate != "" || task.Copies != 0 || task.Labels[nodelabel.Copies] != "" {
 		t.Errorf("the task has copies: %+v", task)
 	}
 }

@@ -25,7 +25,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/protocol/text/progress"
 	"github.com/formthefog/formation/cmd/internal/protocol/text/usererr"
 	"github.com/formthefog/formation/crdt/appspec"
-	"github.com/formthefog/formation/crdt/place/plan"
+	"github.com/formthefog/formation/crdt/nodelabel"
 	"github.com/formthefog/formation/fogvm/guestwire"
 	"github.com/formthefog/formation/internal/codes"
 	"github.com/formthefog/formation/store"
@@ -99,7 +99,7 @@ func Run(ctx context.Context, c *client.Client, request Request) (exit int, err 
 // seem to succeed on a folder that is thrown away.
 func noteNoVolumes(ctx context.Context, c *client.Client, r Request) {
 	i := r.Instance
-	if i.Spec.Labels[plan.VolumesLabel] != plan.VolumesKept {
+	if i.Spec.Labels[nodelabel.Volumes] != nodelabel.VolumesKept {
 		return
 	}
 	paths := ""

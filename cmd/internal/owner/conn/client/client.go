@@ -95,7 +95,7 @@ type Client struct {
 	refusedAt  sync.Map     // seenRefusal by instance ID
 
 	memory          grant.Memory
-	specs           sync.Map // verified crdt.Spec by instance ID
+	specs           sync.Map // verified appspec.Spec by instance ID
 	queries         sync.Map // query by the ID of an instance that a node has offered without its spec
 	toldUnprotected sync.Map // by instance ID
 	readLocks       sync.Map // by instance ID and pack; see LearnLocks

@@ -12,7 +12,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/protocol/text/usererr"
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/appspec"
-	"github.com/formthefog/formation/crdt/place/plan"
+	"github.com/formthefog/formation/crdt/nodelabel"
 	"github.com/formthefog/formation/crdt/stmt"
 )
 
@@ -194,7 +194,7 @@ func (c *Client) WithVerifiedFields(i api.Instance) api.Instance {
 func (c *Client) VerifyInstances(ctx context.Context, list []api.Instance) error {
 	loaded := map[stmt.Key]bool{}
 	for n, i := range list {
-		if !loaded[i.Owner] && (i.Confidential || i.Spec.Labels[plan.ConfidentialLabel] != "" || c.IsOwn(i.Owner)) {
+		if !loaded[i.Owner] && (i.Confidential || i.Spec.Labels[nodelabel.Confidential] != "" || c.IsOwn(i.Owner)) {
 			if _, err := c.LoadSpecs(ctx, i.Owner); err != nil {
 				return err
 			}

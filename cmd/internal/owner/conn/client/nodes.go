@@ -8,7 +8,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/protocol/api"
 	"github.com/formthefog/formation/cmd/internal/protocol/text/usererr"
 	"github.com/formthefog/formation/crdt"
-	"github.com/formthefog/formation/crdt/place/plan"
+	"github.com/formthefog/formation/crdt/nodelabel"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/internal/lists"
 )
@@ -19,16 +19,16 @@ func NodeStateText(n api.Node) string {
 	if n.Self {
 		s = "here"
 	}
-	if plan.IsWitness(n.Labels) {
+	if nodelabel.IsWitness(n.Labels) {
 		s += ", witness"
 	}
 	if n.Draining {
 		s += ", draining"
 	}
-	if plan.Unwritable(n.Labels) {
+	if nodelabel.Unwritable(n.Labels) {
 		s += ", cannot write its disk"
 	}
-	if plan.IsShortOfMemory(n.Labels) {
+	if nodelabel.IsShortOfMemory(n.Labels) {
 		s += ", short of memory"
 	}
 	if n.Twin != "" {

@@ -9,7 +9,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/protocol/api"
 	"github.com/formthefog/formation/cmd/internal/protocol/text/advice"
 	"github.com/formthefog/formation/cmd/internal/protocol/text/usererr"
-	"github.com/formthefog/formation/crdt/place/plan"
+	"github.com/formthefog/formation/crdt/nodelabel"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/internal/clip"
 	"github.com/formthefog/formation/internal/codes"
@@ -28,7 +28,7 @@ func (c *Client) NodeVersionText(ctx context.Context, n api.Node) string {
 
 // RequireFloor fails for a node that is too old to talk to. The error wraps ErrOutdated.
 func (c *Client) RequireFloor(ctx context.Context, n api.Node) error {
-	if n.Protocol() >= plan.ProtocolFloor {
+	if n.Protocol() >= nodelabel.ProtocolFloor {
 		return nil
 	}
 	e := usererr.Errorf(api.ExitFailed, "node %s is too old for this form, which needs version bac285a6 or later", c.NodeVersionText(ctx, n))

@@ -2,11 +2,11 @@ package grant
 
 import (
 	"github.com/formthefog/formation/crdt/appspec"
-	"github.com/formthefog/formation/crdt/place/plan"
+	"github.com/formthefog/formation/crdt/nodelabel"
 	"github.com/formthefog/formation/fogvm/confidential/custody"
 )
 
-func hasVolumes(s *appspec.Spec) bool { return s.Labels[plan.VolumesLabel] == plan.VolumesKept }
+func hasVolumes(s *appspec.Spec) bool { return s.Labels[nodelabel.Volumes] == nodelabel.VolumesKept }
 
 // hasMarks reports whether the guests of s refuse older disks.
 func hasMarks(s *appspec.Spec) bool { return s.Grant != nil && (hasVolumes(s) || s.HasCopies()) }

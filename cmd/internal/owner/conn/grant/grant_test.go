@@ -7,7 +7,7 @@ import (
 	"time"
 
 	"github.com/formthefog/formation/crdt/appspec"
-	"github.com/formthefog/formation/crdt/place/plan"
+	"github.com/formthefog/formation/crdt/nodelabel"
 	"github.com/formthefog/formation/fogvm/confidential/attest"
 	"github.com/formthefog/formation/fogvm/confidential/attest/hardware"
 	"github.com/formthefog/formation/fogvm/confidential/attest/simulated"
@@ -55,7 +55,7 @@ func TestFlagsEditACopy(t *testing.T) {
 }
 
 func TestSlotsThatAreScaledAwayMayStartAnew(t *testing.T) {
-	before := appspec.Spec{Policy: appspec.Policy{Replicas: 3, Grant: &appspec.Grant{}}, Labels: map[string]string{plan.VolumesLabel: plan.VolumesKept}}
+	before := appspec.Spec{Policy: appspec.Policy{Replicas: 3, Grant: &appspec.Grant{}}, Labels: map[string]string{nodelabel.Volumes: nodelabel.VolumesKept}}
 	AllowOlder(&before, 0, 1)
 	after := before
 	after.Replicas = 1
@@ -68,7 +68,7 @@ func TestSlotsThatAreScaledAwayMayStartAnew(t *testing.T) {
 func TestMarksEndWithTheCopiesButVolumesStayFilled(t *testing.T) {
 	before := appspec.Spec{
 		Policy: appspec.Policy{Replicas: 2, Replicate: appspec.ReplicateSync, Grant: &appspec.Grant{}},
-		Labels: map[string]string{plan.VolumesLabel: plan.VolumesKept},
+		Labels: map[string]string{nodelabel.Volumes: nodelabel.VolumesKept},
 	}
 	RequireData(&before, 0)
 	off := before

@@ -15,7 +15,7 @@ import (
 	"strings"
 
 	"github.com/formthefog/formation/crdt/appspec"
-	"github.com/formthefog/formation/crdt/place/plan"
+	"github.com/formthefog/formation/crdt/nodelabel"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/fogvm/confidential/attest"
 	"github.com/formthefog/formation/fogvm/confidential/custody"
@@ -180,16 +180,16 @@ func SetLabels(s *appspec.Spec) {
 	}
 	labels := map[string]string{}
 	maps.Copy(labels, s.Labels)
-	labels[plan.ConfidentialLabel], labels[plan.TEELabel] = plan.ConfidentialRun, plan.TEESNP
+	labels[nodelabel.Confidential], labels[nodelabel.TEE] = nodelabel.ConfidentialRun, nodelabel.TEESNP
 	if s.Grant.Simulated {
-		delete(labels, plan.TEELabel)
+		delete(labels, nodelabel.TEE)
 	}
 	s.Labels = labels
 }
 
 // Fits reports whether a node has the processor that an instance needs. Both are given by their labels.
 func Fits(instance, node map[string]string) bool {
-	return !slices.ContainsFunc([]string{plan.ConfidentialLabel, plan.TEELabel}, func(label string) bool {
+	return !slices.ContainsFunc([]string{nodelabel.Confidential, nodelabel.TEE}, func(label string) bool {
 		return instance[label] != "" && instance[label] != node[label]
 	})
 }

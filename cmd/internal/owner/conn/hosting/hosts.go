@@ -17,8 +17,8 @@ import (
 	"github.com/formthefog/formation/cmd/internal/protocol/text/progress"
 	"github.com/formthefog/formation/cmd/internal/protocol/text/usererr"
 	"github.com/formthefog/formation/crdt/appspec"
+	"github.com/formthefog/formation/crdt/nodelabel"
 	"github.com/formthefog/formation/crdt/place"
-	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/internal/lists"
 )
@@ -37,9 +37,9 @@ func (h Choice) Apply(s *appspec.Spec) {
 	if !h.IsMade() {
 		return
 	}
-	edit := client.Edits{Drop: []string{plan.HostsLabel}}
+	edit := client.Edits{Drop: []string{nodelabel.Hosts}}
 	if !h.IsAny {
-		edit.Set = map[string]string{plan.HostsLabel: plan.HostsNamed}
+		edit.Set = map[string]string{nodelabel.Hosts: nodelabel.HostsNamed}
 	}
 	s.Operators, s.AnyHost, s.Labels = h.Keys, h.IsAny, edit.ApplyTo(s.Labels)
 }
@@ -55,7 +55,7 @@ func Load(ctx context.Context, c *client.Client, s appspec.Spec) (l List, err er
 	if l.Nodes, err = c.API().Nodes(ctx); err != nil {
 		return l, err
 	}
-	if slices.ContainsFunc(l.Nodes, func(n api.Node) bool { return plan.IsInvitedLabel(n.Labels[plan.AcceptLabel]) }) {
+	if slices.ContainsFunc(l.Nodes, func(n api.Node) bool { return nodelabel.AcceptsInvited(n.Labels[nodelabel.Accept]) }) {
 		members, err := c.API().Members(ctx)
 		if err != nil {
 			return l, err
@@ -169,7 +169,7 @@ func Check(ctx context.Context, c *client.Client, l List) error {
 	}
 	for _, n := range l.Allowed() {
 		name := c.NodeName(ctx, n.Key)
-		if plan.IsWitness(n.Labels) && len(l.Allowed()) > 1 {
+		if nodelabel.IsWitness(n.Labels) && len(l.Allowed()) > 1 {
 			continue // it is named so that it may vote
 		} else if why := WhyIneligible(s, ForCaller(c, n)); why != "" {
 			problems = append(problems, name+": "+why)
@@ -234,7 +234,7 @@ func foreignNodes(c *client.Client, nodes []api.Node, s appspec.Spec, amongStran
 	isOwn := func(n api.Node) bool { return isOwnNode(c, n, s.Owner) }
 	ownsUnnamed := !amongStrangers && slices.ContainsFunc(nodes, isOwn)
 	return slices.DeleteFunc(slices.Clone(nodes), func(n api.Node) bool {
-		return isOwn(n) || ownsUnnamed && len(n.Operators) == 0 && !plan.HasOperators(n.Labels) && n.Operator.IsZero() || !plan.Welcomes(n.Labels, &s)
+		return isOwn(n) || ownsUnnamed && len(n.Operators) == 0 && !nodelabel.HasOperators(n.Labels) && n.Operator.IsZero() || !nodelabel.Welcomes(n.Labels, &s)
 	})
 }
 
@@ -243,7 +243,7 @@ func isOwnNode(c *client.Client, n api.Node, owner stmt.Key) bool {
 	if n.Self && c.IsLocal() {
 		return true
 	}
-	return !owner.IsZero() && (n.Operator == owner || slices.Contains(n.Operators, owner) || plan.IsOperatorIn(n.Labels, owner) ||
+	return !owner.IsZero() && (n.Operator == owner || slices.Contains(n.Operators, owner) || nodelabel.IsOperatorIn(n.Labels, owner) ||
 		slices.ContainsFunc(n.Vouches, func(v api.Vouch) bool { return v.By == owner }))
 }
 
@@ -263,21 +263,21 @@ func PrivateData(hasSecrets, hasVolumes bool) string {
 // ForCaller returns a node as it will be after the caller's first statement. That makes the caller an operator
 // of the local node, which by default accepts only its operators.
 func ForCaller(c *client.Client, n api.Node) api.Node {
-	if n.Self && c.IsLocal() && n.Labels[plan.AcceptLabel] == plan.AcceptLabelOf(false, n.Operators) {
-		n.Labels = client.Edits{Drop: []string{plan.AcceptLabel}}.ApplyTo(n.Labels)
+	if n.Self && c.IsLocal() && n.Labels[nodelabel.Accept] == nodelabel.AcceptOf(false, n.Operators) {
+		n.Labels = client.Edits{Drop: []string{nodelabel.Accept}}.ApplyTo(n.Labels)
 	}
 	return n
 }
 
 // WhyIneligible needs the Vouches of s; see Load.
 func WhyIneligible(s appspec.Spec, n api.Node) string {
-	if reason, refused := plan.RefusalIn(n.Labels, &s); refused {
+	if reason, refused := nodelabel.RefusalIn(n.Labels, &s); refused {
 		return "its operator refuses it: " + cmp.Or(reason, "no reason was given")
 	}
-	if !plan.Welcomes(n.Labels, &s) {
+	if !nodelabel.Welcomes(n.Labels, &s) {
 		return "it does not accept this owner's instances"
 	}
-	s.Labels = client.Edits{Drop: []string{plan.CopiesLabel}}.ApplyTo(s.Labels)
+	s.Labels = client.Edits{Drop: []string{nodelabel.Copies}}.ApplyTo(s.Labels)
 	s.GPU = "" // the API does not tell a node's
 	_, why := place.Eligible(s, candidateOf(n))
 	return why
@@ -309,7 +309,9 @@ func ForOtherOwner(ctx context.Context, c *client.Client, other stmt.Key) (clien
 	if err != nil {
 		return nil, err
 	}
-	accepts := func(n api.Node) bool { return n.Live != "dead" && !n.Draining && plan.Welcomes(n.Labels, &list.Spec) }
+	accepts := func(n api.Node) bool {
+		return n.Live != "dead" && !n.Draining && nodelabel.Welcomes(n.Labels, &list.Spec)
+	}
 	if !slices.ContainsFunc(list.Allowed(), accepts) {
 		which := "no node"
 		if len(choice.Keys) > 0 {

@@ -13,8 +13,8 @@ import (
 	"github.com/formthefog/formation/cmd/internal/protocol/text/usererr"
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/appspec"
+	"github.com/formthefog/formation/crdt/nodelabel"
 	"github.com/formthefog/formation/crdt/place"
-	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/internal/lists"
 )
@@ -106,11 +106,11 @@ func explainNoKeeper(ctx context.Context, c *client.Client, hosts List) error {
 			usererr.Errorf(api.ExitFailed, "none of the hosts of %s accepts its pack", s.Name).Hint("to see why: {form explain %s}", s.Name))
 	}
 	for _, n := range hosts.Nodes {
-		if reason, refused := plan.RefusalIn(n.Labels, &s); refused {
+		if reason, refused := nodelabel.RefusalIn(n.Labels, &s); refused {
 			return usererr.Errorf(api.ExitNotAllowed, "the operator of node %s refuses the instances of %s: %s", c.NodeName(ctx, n.Key), s.Owner, cmp.Or(reason, "no reason was given"))
 		}
 	}
-	if !slices.ContainsFunc(hosts.Nodes, func(n api.Node) bool { return !plan.IsWitness(n.Labels) }) {
+	if !slices.ContainsFunc(hosts.Nodes, func(n api.Node) bool { return !nodelabel.IsWitness(n.Labels) }) {
 		return usererr.Errorf(api.ExitNotAllowed, "a witness keeps no packs, and no other node accepts them").Hint("to list the nodes: {form node ls}")
 	}
 	return usererr.Errorf(api.ExitNotAllowed, "no node in this network accepts the packs of %s", s.Owner).
@@ -152,13 +152,13 @@ func AcceptingNodes(nodes []api.Node, s appspec.Spec, without stmt.Key) []stmt.K
 		switch {
 		case n.Live == "dead":
 			return 2
-		case n.Live != "alive" || n.Draining || plan.Unwritable(n.Labels):
+		case n.Live != "alive" || n.Draining || nodelabel.Unwritable(n.Labels):
 			return 1
 		}
 		return 0
 	}
 	nodes = slices.DeleteFunc(slices.Clone(nodes), func(n api.Node) bool {
-		return n.Key == without || plan.IsWitness(n.Labels) || !plan.Welcomes(n.Labels, &s)
+		return n.Key == without || nodelabel.IsWitness(n.Labels) || !nodelabel.Welcomes(n.Labels, &s)
 	})
 	slices.SortStableFunc(nodes, func(x, y api.Node) int { return cmp.Compare(likely(x), likely(y)) })
 	return lists.Map(nodes, func(n api.Node) stmt.Key { return n.Key })

@@ -9,13 +9,14 @@ import (
 	"github.com/formthefog/formation/cmd/internal/protocol/api"
 	"github.com/formthefog/formation/cmd/internal/protocol/appinfo"
 	"github.com/formthefog/formation/crdt/appspec"
+	"github.com/formthefog/formation/crdt/nodelabel"
 	"github.com/formthefog/formation/crdt/place"
 	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/internal/lists"
 )
 
-func lacksProtocol(n api.Node) bool { return n.Protocol() < plan.Protocol }
+func lacksProtocol(n api.Node) bool { return n.Protocol() < nodelabel.Protocol }
 
 // NameWithVersions lists the first nodes with their versions, and counts the rest.
 func NameWithVersions(ctx context.Context, c *client.Client, nodes []api.Node) string {
@@ -79,7 +80,7 @@ func ListNodesToUpgrade(ctx context.Context, c *client.Client, i api.Instance, n
 // couldHost reports whether a node could run s or keep its disks, apart from its protocol number. A node that is too
 // small or has another processor can still be a standby, and a drain may end.
 func couldHost(s appspec.Spec, n api.Node) bool {
-	if n.Memory == 0 || plan.IsWitness(n.Labels) {
+	if n.Memory == 0 || nodelabel.IsWitness(n.Labels) {
 		return false
 	}
 	ignored := client.Edits{Drop: []string{place.ProtocolLabel}}

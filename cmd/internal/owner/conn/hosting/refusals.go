@@ -9,7 +9,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/protocol/api"
 	"github.com/formthefog/formation/cmd/internal/protocol/text/advice"
 	"github.com/formthefog/formation/crdt"
-	"github.com/formthefog/formation/crdt/place/plan"
+	"github.com/formthefog/formation/crdt/nodelabel"
 	"github.com/formthefog/formation/internal/codes"
 )
 
@@ -28,7 +28,7 @@ func RefusalHints(ctx context.Context, c *client.Client, i api.Instance) (hints 
 		return nil, fmt.Errorf("look up the operators that refuse %s: %w", i.Name, err)
 	}
 	for _, n := range l.Nodes {
-		_, refuses := plan.RefusalIn(n.Labels, &l.Spec)
+		_, refuses := nodelabel.RefusalIn(n.Labels, &l.Spec)
 		keeps := slices.ContainsFunc(kept, func(r api.Replica) bool { return r.Node == n.Key })
 		// Any node can publish a refusal, so it counts only if no replica names the one that matters.
 		if n.Contact != "" && len(hints) < maxContacts && (keeps || len(kept) == 0 && refuses && l.Allows(n)) {

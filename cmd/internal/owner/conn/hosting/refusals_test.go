@@ -8,7 +8,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/protocol/api"
 	"github.com/formthefog/formation/cmd/internal/protocol/text/advice"
 	"github.com/formthefog/formation/crdt"
-	"github.com/formthefog/formation/crdt/place/plan"
+	"github.com/formthefog/formation/crdt/nodelabel"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/internal/codes"
 )
@@ -17,7 +17,7 @@ func TestRefusedAppNamesTheOperatorAndTheWaysOut(t *testing.T) {
 	t.Parallel()
 	n := clienttest.NewNode(t)
 	c, shop, berlin := n.Dial(), n.AddInstance("shop"), stmt.KeyOf(clienttest.NodeKey)
-	terms := plan.Terms{Contact: "abuse@example.org", Refusals: []plan.Refusal{{Owner: shop.Owner}}}
+	terms := nodelabel.Terms{Contact: "abuse@example.org", Refusals: []nodelabel.Refusal{{Owner: shop.Owner}}}
 	must(t, n.State.SetNode(t.Context(), crdt.Node{Name: "berlin", Labels: terms.Labels()}))
 	const contact, move = "to reach the operator of berlin: abuse@example.org", "to run it on other nodes: form update shop --on NODE"
 	for _, tt := range []struct {

@@ -15,8 +15,8 @@ import (
 	"github.com/formthefog/formation/cmd/internal/protocol/text/usererr"
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/appspec"
+	"github.com/formthefog/formation/crdt/nodelabel"
 	"github.com/formthefog/formation/crdt/place"
-	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/internal/lists"
 )
@@ -76,14 +76,14 @@ func PlacementOf(i api.Instance) appspec.Spec {
 func ChooseVoters(ctx context.Context, c *client.Client, w Voters, contract string, s appspec.Spec) ([]stmt.Key, error) {
 	name, old := s.Name, s.Voters
 	onlyForKeys := contract != appspec.PartitionStopMinority && contract != appspec.PartitionFence
-	if onlyForKeys && s.Labels[plan.ConfidentialLabel] == "" {
+	if onlyForKeys && s.Labels[nodelabel.Confidential] == "" {
 		if w.IsGiven() {
 			return nil, usererr.Errorf(api.ExitUsage, "--voters: %s has the partition contract keep, which has no voters", name).
 				Hint("add PARTITION stop-minority or PARTITION fence to its Formfile")
 		}
 		return nil, nil
 	}
-	keeps, namesHosts := !w.IsGiven() && len(old) > 0, s.Labels[plan.HostsLabel] != ""
+	keeps, namesHosts := !w.IsGiven() && len(old) > 0, s.Labels[nodelabel.Hosts] != ""
 	if keeps && !namesHosts {
 		return old, nil
 	}
@@ -138,7 +138,7 @@ func pickVoters(nodes []api.Node, w Voters, name string) ([]stmt.Key, error) {
 	}
 	var live []place.Candidate
 	for _, n := range nodes {
-		if n.Live == "alive" && !plan.Unwritable(n.Labels) {
+		if n.Live == "alive" && !nodelabel.Unwritable(n.Labels) {
 			total := crdt.Resources{CPUs: n.CPUs, Memory: n.Memory, Disk: n.Disk}
 			live = append(live, place.Candidate{
 				Key: n.Key, Operator: n.Operator, Labels: n.Labels, Total: total, Draining: n.Draining, Alive: true, // spreads the votes across failure domains
@@ -164,7 +164,7 @@ func warnVoters(ctx context.Context, c *client.Client, hosts List, picked []stmt
 		progress.Warn(ctx, client.KindVoters, "only %d of %d nodes is a voter; while it is down, the instance does not run\nhint: once there are three or more nodes: {form update %s --voters auto}", len(picked), len(nodes), name)
 	}
 	for _, n := range nodes {
-		if slices.Contains(picked, n.Key) && plan.Unwritable(n.Labels) {
+		if slices.Contains(picked, n.Key) && nodelabel.Unwritable(n.Labels) {
 			progress.Warn(ctx, client.KindVoters, "%s cannot write its votes to disk, and so grants no lease; free some space on it", c.NodeName(ctx, n.Key))
 		}
 	}

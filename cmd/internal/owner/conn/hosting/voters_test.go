@@ -9,8 +9,8 @@ import (
 
 	"github.com/formthefog/formation/cmd/internal/protocol/api"
 	"github.com/formthefog/formation/cmd/internal/protocol/text/usererr"
+	"github.com/formthefog/formation/crdt/nodelabel"
 	"github.com/formthefog/formation/crdt/place"
-	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/crdt/stmt"
 )
 
@@ -37,7 +37,7 @@ func TestPickVoters(t *testing.T) {
 		nodes = append(nodes, api.Node{Key: stmt.Key{i + 1}, CPUs: 4, Memory: 8 << 30, Disk: 100 << 30, Live: "alive"})
 	}
 	nodes[2].Live, nodes[3].Draining = "dead", true
-	nodes[4].Labels = map[string]string{plan.WritesLabel: plan.WritesNothing}
+	nodes[4].Labels = map[string]string{nodelabel.Writes: nodelabel.WritesNothing}
 	for _, tc := range []struct{ nodes, n, want int }{{8, 3, 3}, {8, 9, 5}, {2, 3, 1}, {1, 3, 1}, {8, 1, 1}} {
 		got, err := pickVoters(nodes[:tc.nodes], Voters{Count: tc.n}, "web")
 		if err != nil || len(got) != tc.want {

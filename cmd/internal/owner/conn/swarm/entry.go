@@ -10,7 +10,7 @@ import (
 
 	"github.com/libp2p/go-libp2p/core/peer"
 
-	"github.com/formthefog/formation/crdt/place/plan"
+	"github.com/formthefog/formation/crdt/nodelabel"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/internal/codes"
 	"github.com/formthefog/formation/internal/lists"
@@ -121,7 +121,7 @@ func (c *Conn) dialPeer(ctx context.Context, addr string, hasChoice bool) (peer.
 		return p, err
 	}
 	self, err := node.Node(ctx)
-	if health.Unwritable || err == nil && self.Node.Protocol() < plan.ProtocolFloor {
+	if health.Unwritable || err == nil && self.Node.Protocol() < nodelabel.ProtocolFloor {
 		return p, errLastResort
 	}
 	return p, err

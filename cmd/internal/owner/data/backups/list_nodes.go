@@ -13,7 +13,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/protocol/text/progress"
 	"github.com/formthefog/formation/cmd/internal/protocol/text/usererr"
 	"github.com/formthefog/formation/crdt/appspec"
-	"github.com/formthefog/formation/crdt/place/plan"
+	"github.com/formthefog/formation/crdt/nodelabel"
 	"github.com/formthefog/formation/crdt/stmt"
 )
 
@@ -70,7 +70,7 @@ func addFormerNodes(ctx context.Context, c *client.Client, l *List, i api.Instan
 		return err
 	}
 	nodes = slices.DeleteFunc(nodes, func(n api.Node) bool {
-		return slices.Contains(asked, n.Key) || n.Labels[plan.BackupsLabel] != plan.BackupsMade
+		return slices.Contains(asked, n.Key) || n.Labels[nodelabel.Backups] != nodelabel.BackupsMade
 	})
 	// A former holder usually stays a standby.
 	slices.SortStableFunc(nodes, func(a, b api.Node) int { return cmp.Compare(countCopiesOn(i, b.Key), countCopiesOn(i, a.Key)) })

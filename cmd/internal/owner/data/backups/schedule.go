@@ -23,7 +23,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/protocol/text/usererr"
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/appspec"
-	"github.com/formthefog/formation/crdt/place/plan"
+	"github.com/formthefog/formation/crdt/nodelabel"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/internal/lists"
 	"github.com/formthefog/formation/internal/wakeup"
@@ -119,7 +119,7 @@ func PlanSchedule(ctx context.Context, c *client.Client, i api.Instance, r Sched
 		return nil, usererr.Errorf(api.ExitUsage, "%s has no schedule yet, so it needs a place", i.Name).Hint("add --to s3://BUCKET/PATH, or --to with a folder of its node")
 	case err != nil:
 		return nil, explainAddress(s.Place, err)
-	case i.Spec.Labels[plan.VolumesLabel] == "" && s.Project == nil:
+	case i.Spec.Labels[nodelabel.Volumes] == "" && s.Project == nil:
 		if why := checkpoints.WhyNoDisks(ctx, c, i); why != "" {
 			return nil, nothingToCopy(i, checkpoints.Omission{Why: why})
 		}
@@ -286,7 +286,7 @@ func SignSchedule(ctx context.Context, c *client.Client, i api.Instance, s backu
 		},
 		Change: func(spec *appspec.Spec) { // its label keeps the secret away from older nodes
 			spec.Backups = appspec.Backups{Seconds: s.Seconds, Keep: s.Keep.String()}
-			spec.Labels = client.Edits{Set: map[string]string{plan.BackupsLabel: plan.BackupsMade}}.ApplyTo(spec.Labels)
+			spec.Labels = client.Edits{Set: map[string]string{nodelabel.Backups: nodelabel.BackupsMade}}.ApplyTo(spec.Labels)
 		},
 		Secrets: []edit.Secret{{Name: appspec.BackupsSecret, Value: value}},
 	})
@@ -344,7 +344,7 @@ func EndSchedule(ctx context.Context, c *client.Client, i api.Instance) (to stri
 			return nil
 		},
 		Change: func(spec *appspec.Spec) {
-			spec.Backups, spec.Labels = appspec.Backups{}, client.Edits{Drop: []string{plan.BackupsLabel}}.ApplyTo(spec.Labels)
+			spec.Backups, spec.Labels = appspec.Backups{}, client.Edits{Drop: []string{nodelabel.Backups}}.ApplyTo(spec.Labels)
 		},
 		Secrets: []edit.Secret{{Name: appspec.BackupsSecret, Remove: true}},
 	})

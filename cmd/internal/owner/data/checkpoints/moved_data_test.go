@@ -11,7 +11,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/owner/data/rollback"
 	"github.com/formthefog/formation/cmd/internal/protocol/api"
 	"github.com/formthefog/formation/crdt/appspec"
-	"github.com/formthefog/formation/crdt/place/plan"
+	"github.com/formthefog/formation/crdt/nodelabel"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/internal/codes"
 )
@@ -69,7 +69,7 @@ func TestTheRollbackOfStoppedVolumesWaitsInTheSpec(t *testing.T) {
 	h := shiptest.NewHolder(t)
 	must(t, edit.Spec(h.Ctx, h.Client, h.Now(), func(s *appspec.Spec) {
 		s.Replicate, s.Phase = appspec.ReplicateOff, appspec.PhaseStopped
-		delete(s.Labels, plan.CopiesLabel)
+		delete(s.Labels, nodelabel.Copies)
 	}))
 	h.WantError(returnVerbs["rollback --volumes"](h, h.Now()), "")
 	if s := h.Spec(); s.Pack != h.FirstPack || s.Phase != appspec.PhaseStopped || !s.Restores[0].Required || h.CheckpointRequests.Load() != 1 {

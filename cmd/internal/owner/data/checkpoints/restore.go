@@ -15,7 +15,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/protocol/text/usererr"
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/appspec"
-	"github.com/formthefog/formation/crdt/place/plan"
+	"github.com/formthefog/formation/crdt/nodelabel"
 	"github.com/formthefog/formation/internal/codes"
 )
 
@@ -88,7 +88,7 @@ func PlanRestore(ctx context.Context, c *client.Client, i api.Instance, replicas
 			return nil, err
 		}
 		needsVolumes := d.To == nil || saved.HasVolumes && saved.Pack != i.Pack && d.Change == nil
-		if needsVolumes && i.Spec.Labels[plan.VolumesLabel] == "" && appinfo.ServingPack(i) == i.Pack {
+		if needsVolumes && i.Spec.Labels[nodelabel.Volumes] == "" && appinfo.ServingPack(i) == i.Pack {
 			return nil, usererr.Errorf(api.ExitUsage, "checkpoint %s has volumes, and the present release of %s has none; nothing was changed", name, i.Name).
 				Hint("ship it with its volumes again; or return to that release with its disk: {form checkpoint restore %s %s --with-pack}", i.Name, name)
 		}

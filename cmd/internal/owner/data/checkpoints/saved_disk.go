@@ -19,7 +19,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/protocol/text/progress"
 	"github.com/formthefog/formation/cmd/internal/protocol/text/usererr"
 	"github.com/formthefog/formation/crdt/appspec"
-	"github.com/formthefog/formation/crdt/place/plan"
+	"github.com/formthefog/formation/crdt/nodelabel"
 	"github.com/formthefog/formation/internal/codes"
 	"github.com/formthefog/formation/internal/lists"
 	"github.com/formthefog/formation/store"
@@ -88,7 +88,7 @@ func Take(ctx context.Context, c *client.Client, i api.Instance, r api.Replica, 
 	}
 	req := api.CheckpointRequest{Verb: api.CheckpointTake, Name: name, Why: why, WithDisk: !volumesOnly && noDisk.Why == ""}
 	err = Request(ctx, c, i, r, req)
-	if e, ok := errors.AsType[*usererr.Error](err); ok && noDisk.Why != "" && i.Spec.Labels[plan.VolumesLabel] == "" {
+	if e, ok := errors.AsType[*usererr.Error](err); ok && noDisk.Why != "" && i.Spec.Labels[nodelabel.Volumes] == "" {
 		e.Hint("the disk of %s cannot be copied either, because %s", i.Name, noDisk.Why)
 	}
 	if err != nil || !req.WithDisk {
@@ -159,11 +159,11 @@ func PlanDiskReturn(ctx context.Context, c *client.Client, i api.Instance, r api
 	if err != nil {
 		return d, err
 	}
-	standsIn := plan.Incarnation(&serving.Spec, serving.Spec.Pack) != plan.Incarnation(&spec, spec.Pack)
+	standsIn := appspec.Incarnation(&serving.Spec, serving.Spec.Pack) != appspec.Incarnation(&spec, spec.Pack)
 	if standsIn || appinfo.WhyUndone(i) != "" {
 		spec = serving.Spec
 	}
-	to := &api.DiskTarget{Name: plan.Incarnation(&spec, spec.Pack), Pack: spec.Pack}
+	to := &api.DiskTarget{Name: appspec.Incarnation(&spec, spec.Pack), Pack: spec.Pack}
 	if saved.Pack == spec.Pack && !standsIn {
 		d.To = to
 		return d, nil

@@ -28,6 +28,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/protocol/text/phrase"
 	"github.com/formthefog/formation/cmd/internal/protocol/text/progress"
 	"github.com/formthefog/formation/cmd/internal/protocol/text/usererr"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/fogvm/build"
 	"github.com/formthefog/formation/fogvm/guestwire"
@@ -225,7 +226,7 @@ func rollOut(ctx context.Context, c *client.Client, asked Request, parent string
 		}
 		return err
 	}
-	edited := plan.Incarnation(&done.Plan.Before, parent)
+	edited := appspec.Incarnation(&done.Plan.Before, parent)
 	if isEphemeral { // the release has set that disk aside
 		if left := checkEditsAtHand(ctx, c, i, edited); left != nil {
 			return errors.Join(left, err)

@@ -24,7 +24,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/protocol/text/usererr"
 	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/instancekey"
-	"github.com/formthefog/formation/crdt/place/plan"
+	"github.com/formthefog/formation/crdt/nodelabel"
 	"github.com/formthefog/formation/fogvm/confidential/custody"
 	"github.com/formthefog/formation/internal/lists"
 	"github.com/formthefog/formation/store"
@@ -213,7 +213,7 @@ func useLatestAccess(ctx context.Context, c *client.Client, p *Plan, r grant.Rec
 		if r.AnyHost {
 			saved.Hosts = backup.HostsAny
 		} else if len(r.Hosts) > 0 {
-			saved.Hosts = plan.HostsNamed
+			saved.Hosts = nodelabel.HostsNamed
 		}
 		return nil
 	}

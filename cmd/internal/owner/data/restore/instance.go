@@ -27,7 +27,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/protocol/text/usererr"
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/appspec"
-	"github.com/formthefog/formation/crdt/place/plan"
+	"github.com/formthefog/formation/crdt/nodelabel"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/fogvm/guestwire"
 	"github.com/formthefog/formation/store"
@@ -47,7 +47,7 @@ func (j *restoreJob) prepareInstance(ctx context.Context) error {
 	mark := func(s *appspec.Spec) {
 		if s.Env[guestwire.VolumesVariable] == "" { // otherwise it waits already
 			j.nameRestore(s)
-			s.Labels = client.Edits{Set: map[string]string{plan.RestoresLabel: plan.RestoresRun}}.ApplyTo(s.Labels)
+			s.Labels = client.Edits{Set: map[string]string{nodelabel.Restores: nodelabel.RestoresRun}}.ApplyTo(s.Labels)
 		}
 	}
 	if j.inst.ID != "" {
@@ -65,8 +65,8 @@ func (p *Plan) makeShipRequest(ctx context.Context, c *client.Client, s *store.S
 	spec.Delegates, spec.Unknown, spec.PublicChain = nil, nil, false
 	spec.Fence = saved.Fence.Network()
 	p.closeCopy(&spec)
-	if _, isTask := appinfo.TaskOf(spec.Env, spec.Labels); !isTask && spec.Labels[plan.TasksLabel] != "" { // a sandbox's clone is there to stay
-		spec.Labels = client.Edits{Drop: []string{plan.TasksLabel}}.ApplyTo(spec.Labels)
+	if _, isTask := appinfo.TaskOf(spec.Env, spec.Labels); !isTask && spec.Labels[nodelabel.Tasks] != "" { // a sandbox's clone is there to stay
+		spec.Labels = client.Edits{Drop: []string{nodelabel.Tasks}}.ApplyTo(spec.Labels)
 	}
 	// The ship and adoptPolicy check these against the present swarm.
 	spec.Disk, spec.Voters, spec.Domains, spec.Jobs, spec.Backups = "", nil, nil, nil, appspec.Backups{}
@@ -144,7 +144,7 @@ func (j *restoreJob) restoreWithoutData(ctx context.Context) (done Result, err e
 	if j.inst.ID == "" {
 		err = j.createInstance(ctx, func(s *appspec.Spec) {
 			if len(s.HeldFor) > 0 { // an older node would start the app
-				s.Labels = client.Edits{Set: map[string]string{plan.RestoresLabel: plan.RestoresRun}}.ApplyTo(s.Labels)
+				s.Labels = client.Edits{Set: map[string]string{nodelabel.Restores: nodelabel.RestoresRun}}.ApplyTo(s.Labels)
 			}
 		})
 	}

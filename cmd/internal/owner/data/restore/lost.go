@@ -14,12 +14,13 @@ import (
 	"github.com/formthefog/formation/cmd/internal/protocol/text/progress"
 	"github.com/formthefog/formation/cmd/internal/protocol/text/usererr"
 	"github.com/formthefog/formation/crdt/appspec"
+	"github.com/formthefog/formation/crdt/nodelabel"
 	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/internal/codes"
 )
 
 // If no node that answers has a replica's data, a restore first orders another node to claim the replica and to wait;
-// see crdt.Takeover.Floor. It then goes on like any other.
+// see appspec.Takeover.Floor. It then goes on like any other.
 
 const (
 	// lostRestore is the ID that such a replica waits for until its upload is complete.
@@ -80,7 +81,7 @@ func (j *restoreJob) replaceLostHost(ctx context.Context) error {
 				edit.SetOrder(&s.Takeovers, n, appspec.Takeover{Node: s.Owner, Era: max(s.Takeovers[n].Era, 1), Restore: order.ID, Floor: s.Generation * plan.FloorStride})
 			}
 		}
-		s.Labels = client.Edits{Set: map[string]string{plan.RestoresLabel: plan.RestoresRun}}.ApplyTo(s.Labels)
+		s.Labels = client.Edits{Set: map[string]string{nodelabel.Restores: nodelabel.RestoresRun}}.ApplyTo(s.Labels)
 	})
 	if err != nil {
 		return err

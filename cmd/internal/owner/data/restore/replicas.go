@@ -15,7 +15,6 @@ import (
 	"github.com/formthefog/formation/cmd/internal/protocol/text/usererr"
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/appspec"
-	"github.com/formthefog/formation/crdt/place/plan"
 )
 
 // A deleted instance returns with all its replicas. Its first spec names the volumes and the node of each, so that
@@ -61,7 +60,7 @@ func (p *Plan) findFurther(ctx context.Context, c *client.Client, h client.Ref, 
 		best := keepBestCopies(all)
 		p.further, missing = nil, nil
 		for slot := p.Slot + 1; slot < r.Spec.Replicas; slot++ {
-			if at := slices.IndexFunc(best, func(v deletedVolumes) bool { return v.ID == plan.VMID(r.Spec.ID, slot) && v.Slot == slot }); at >= 0 {
+			if at := slices.IndexFunc(best, func(v deletedVolumes) bool { return v.ID == appspec.VMID(r.Spec.ID, slot) && v.Slot == slot }); at >= 0 {
 				p.further = append(p.further, best[at])
 			} else {
 				missing = append(missing, slot)

@@ -29,7 +29,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/protocol/text/usererr"
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/appspec"
-	"github.com/formthefog/formation/crdt/place/plan"
+	"github.com/formthefog/formation/crdt/nodelabel"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/internal/codes"
 	"github.com/formthefog/formation/store"
@@ -50,7 +50,7 @@ type Result struct {
 	Instance api.Instance
 	Node     stmt.Key  // has the volumes; of several replicas, those of the first
 	Made     time.Time // of the data; zero for a deleted instance
-	HeldFor  []string  // as in crdt.Spec; the app runs only if it is empty
+	HeldFor  []string  // as in appspec.Spec; the app runs only if it is empty
 }
 
 // Run is NewPlan and Apply.
@@ -303,7 +303,7 @@ func (j *restoreJob) awaitData(ctx context.Context) error {
 			return false, err // otherwise formd may be restarting
 		case has:
 			return r.Phase != string(crdt.ClaimClaimed) && r.Phase != string(crdt.ClaimFetching), nil
-		case i.Spec.Labels[plan.VolumesLabel] == "" && !j.plan.Source.NoVolumes: // a pack without volumes was shipped
+		case i.Spec.Labels[nodelabel.Volumes] == "" && !j.plan.Source.NoVolumes: // a pack without volumes was shipped
 			return false, j.overtakenError()
 		case w.HasFailed(i) && w.Passed(w.Begun, client.RestartGrace): // the app may have been failing before
 			return false, usererr.Errorf(api.ExitFailed, "%s; its node keeps trying to restore it", j.StatusText(i)).Hint("to see why: {form events %s}", i.Name)
@@ -362,7 +362,7 @@ func (j *restoreJob) warnReplacedDisk(ctx context.Context) error {
 		return nil
 	}
 	_, spec, err := j.LoadSpec(ctx, j.inst)
-	if err == nil && plan.Incarnation(&spec, spec.Pack) != j.disk.To.Name {
+	if err == nil && appspec.Incarnation(&spec, spec.Pack) != j.disk.To.Name {
 		progress.Warn(ctx, checkpoints.KindLeftOut, "a release has given %s another disk meanwhile, so the restored changes outside its volumes are set aside\n"+
 			"hint: to run with them: {form disk restore %[1]s %s}", j.inst.Name, j.disk.To.Name)
 	}

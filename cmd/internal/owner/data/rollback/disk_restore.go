@@ -22,7 +22,6 @@ import (
 	"github.com/formthefog/formation/cmd/internal/protocol/text/progress"
 	"github.com/formthefog/formation/cmd/internal/protocol/text/usererr"
 	"github.com/formthefog/formation/crdt/appspec"
-	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/internal/lists"
 	"github.com/formthefog/formation/store"
 )
@@ -333,7 +332,7 @@ func pickDisks(ctx context.Context, c *client.Client, all []client.NodeDisk, i a
 func pickDisksInUse(ctx context.Context, c *client.Client, all []client.NodeDisk, i api.Instance, name string) ([]client.NodeDisk, error) {
 	inUse := slices.DeleteFunc(slices.Clone(all), func(d client.NodeDisk) bool { return d.Name != name || d.State != api.DiskInUse })
 	if len(inUse) > 0 {
-		if _, spec, err := c.LoadSpec(ctx, i); err != nil || plan.Incarnation(&spec, spec.Pack) != name {
+		if _, spec, err := c.LoadSpec(ctx, i); err != nil || appspec.Incarnation(&spec, spec.Pack) != name {
 			return inUse, err
 		}
 	}

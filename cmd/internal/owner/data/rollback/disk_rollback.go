@@ -26,7 +26,6 @@ import (
 	"github.com/formthefog/formation/cmd/internal/protocol/text/usererr"
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/appspec"
-	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/store"
 )
 
@@ -228,9 +227,9 @@ func signRollback(ctx context.Context, c *client.Client, i api.Instance, p rollb
 // fallback on another node. The other replicas may still have undone the release.
 func checkFallbackDisks(ctx context.Context, c *client.Client, i api.Instance, spec appspec.Spec, disks client.DiskSurvey) error {
 	previous, _ := spec.Previous()
-	disk := plan.Incarnation(&previous, previous.Pack)
+	disk := appspec.Incarnation(&previous, previous.Pack)
 	for _, r := range i.Replicas {
-		if i.HasCopies() && !r.OnTrial && disk != plan.Incarnation(&spec, spec.Pack) && !client.HasDisk(disks.Disks, r, disk) {
+		if i.HasCopies() && !r.OnTrial && disk != appspec.Incarnation(&spec, spec.Pack) && !client.HasDisk(disks.Disks, r, disk) {
 			return usererr.Errorf(api.ExitFailed, "%s/%d is on %s, which lacks the disk of the previous release; nothing was changed", i.Name, r.Slot, c.NodeName(ctx, r.Node)).
 				Hint("find the node with disk %s, and move the replica there: {form disk ls %s}", disk, i.Name).
 				Hint("or return to the pack with empty disks: {form update %s %s --new-disk}", i.Name, previous.Pack)

@@ -114,7 +114,7 @@ func TestShippingThePreviousFilesAgainKeepsTheirDisk(t *testing.T) {
 	r := shiptest.NewReleases(t)
 	r.ShipBroken()
 	r.Ship("one", ship.Request{Secrets: shiptest.Password("old")})
-	if s := r.Spec(); plan.Incarnation(&s, s.Pack) != plan.Incarnation(&r.First, r.First.Pack) {
+	if s := r.Spec(); appspec.Incarnation(&s, s.Pack) != appspec.Incarnation(&r.First, r.First.Pack) {
 		t.Errorf("the disk is %s, want %s", s.Disk, r.First.Disk)
 	}
 }

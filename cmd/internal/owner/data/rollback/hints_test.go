@@ -14,7 +14,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/protocol/text/progress"
 	"github.com/formthefog/formation/cmd/internal/protocol/text/usererr"
 	"github.com/formthefog/formation/crdt/appspec"
-	"github.com/formthefog/formation/crdt/place/plan"
+	"github.com/formthefog/formation/crdt/nodelabel"
 	"github.com/formthefog/formation/crdt/stmt"
 )
 
@@ -23,7 +23,7 @@ func TestRollbackHintsOnlyAMoveThatIsAllowed(t *testing.T) {
 	n := clienttest.NewNode(t)
 	c, db, lima, oslo := n.Dial(), n.AddInstance("db"), n.Join("lima", clienttest.NodeKey).Key, n.Join("oslo", clienttest.Key(31)).Key
 	db.Replicas = []api.Replica{{Node: oslo}}
-	db.Spec.Labels = map[string]string{plan.CopiesLabel: plan.CopiesKept}
+	db.Spec.Labels = map[string]string{nodelabel.Copies: nodelabel.CopiesKept}
 	const move = "move the replica back, and run the command again: form move db/0 --to lima"
 	for _, tt := range []struct {
 		hosts []stmt.Key

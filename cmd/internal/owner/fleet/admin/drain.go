@@ -17,7 +17,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/protocol/text/usererr"
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/appspec"
-	"github.com/formthefog/formation/crdt/place/plan"
+	"github.com/formthefog/formation/crdt/nodelabel"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/internal/codes"
 )
@@ -124,7 +124,7 @@ func whyNotMoved(left []remainingReplica, nodes []api.Node, from stmt.Key) strin
 	if len(nodes) == 0 {
 		return ", and no other node accepts replicas: all are draining or down"
 	}
-	nodes = slices.DeleteFunc(nodes, func(n api.Node) bool { return plan.IsWitness(n.Labels) || plan.Unwritable(n.Labels) })
+	nodes = slices.DeleteFunc(nodes, func(n api.Node) bool { return nodelabel.IsWitness(n.Labels) || nodelabel.Unwritable(n.Labels) })
 	if len(nodes) == 0 {
 		return ", and no other node accepts replicas: those that answer are witnesses, or cannot write to their disks"
 	}
@@ -157,7 +157,7 @@ func namesWithoutOtherHost(ctx context.Context, c *client.Client, left []remaini
 		if err != nil {
 			return nil, err
 		}
-		if !slices.ContainsFunc(hosts.Allowed(), func(n api.Node) bool { return !slices.Contains(l.hosts, n.Key) && !plan.IsWitness(n.Labels) }) {
+		if !slices.ContainsFunc(hosts.Allowed(), func(n api.Node) bool { return !slices.Contains(l.hosts, n.Key) && !nodelabel.IsWitness(n.Labels) }) {
 			names = append(names, fmt.Sprintf("%s/%d", l.instance, l.replica.Slot))
 		}
 	}

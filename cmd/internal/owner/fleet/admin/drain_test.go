@@ -11,7 +11,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/protocol/api"
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/appspec"
-	"github.com/formthefog/formation/crdt/place/plan"
+	"github.com/formthefog/formation/crdt/nodelabel"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/internal/codes"
 )
@@ -33,7 +33,7 @@ func TestDrainSaysWhyAReplicaStays(t *testing.T) {
 	if got := whyNotMoved([]remainingReplica{{instance: "big", lacksRoom: true}}, nodes, here); !strings.Contains(got, "big/0 waits for a node with room") {
 		t.Errorf("whyNotMoved with small standbys = %q", got)
 	}
-	nodes[1].Labels, nodes[2].Labels = map[string]string{plan.WitnessLabel: plan.WitnessVotes}, map[string]string{plan.WritesLabel: plan.WritesNothing}
+	nodes[1].Labels, nodes[2].Labels = map[string]string{nodelabel.Witness: nodelabel.WitnessVotes}, map[string]string{nodelabel.Writes: nodelabel.WritesNothing}
 	if got := whyNotMoved(left(here), nodes, here); !strings.Contains(got, "witnesses, or cannot write") {
 		t.Errorf("whyNotMoved with a witness and a full disk = %q", got)
 	}

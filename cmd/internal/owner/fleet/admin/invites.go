@@ -16,7 +16,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/protocol/rootkey"
 	"github.com/formthefog/formation/cmd/internal/protocol/text/progress"
 	"github.com/formthefog/formation/crdt/appspec"
-	"github.com/formthefog/formation/crdt/place/plan"
+	"github.com/formthefog/formation/crdt/nodelabel"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/internal/codes"
 	"github.com/formthefog/formation/internal/lists"
@@ -95,7 +95,7 @@ func (f *Founder) makePublic(ctx context.Context, r api.InviteRequest) error {
 	}
 	var older []string
 	for _, n := range nodes {
-		if plan.IsBelowFloor(n.Labels) {
+		if nodelabel.IsBelowFloor(n.Labels) {
 			older = append(older, f.c.NodeName(ctx, n.Key))
 		}
 	}
@@ -206,7 +206,7 @@ func NoteClosedNodes(ctx context.Context, c *client.Client) {
 	if err != nil { // the ticket is made, and must not be lost for a note
 		c.Logger().Debug("cannot list the nodes", "err", err)
 	}
-	closed := lists.Filter(nodes, func(n api.Node) bool { return n.Memory > 0 && !plan.Welcomes(n.Labels, &appspec.Spec{}) })
+	closed := lists.Filter(nodes, func(n api.Node) bool { return n.Memory > 0 && !nodelabel.Welcomes(n.Labels, &appspec.Spec{}) })
 	if len(closed) > 0 {
 		progress.Note(ctx, client.KindHosts, "the apps of an owner who joins with this ticket will not run on %s\nhint: to allow them, set accept = [\"members\"] in formd.toml there",
 			lists.Join(closed, ", ", func(n api.Node) string { return c.NodeName(ctx, n.Key) }))

@@ -8,7 +8,7 @@ import (
 
 	"github.com/formthefog/formation/cmd/internal/protocol/api"
 	"github.com/formthefog/formation/cmd/internal/protocol/text/phrase"
-	"github.com/formthefog/formation/crdt/place/plan"
+	"github.com/formthefog/formation/crdt/nodelabel"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/internal/lists"
 )
@@ -18,7 +18,7 @@ import (
 func NodeLabelsText(m map[string]string) string {
 	own := lists.Filter(slices.Sorted(maps.Keys(m)), func(k string) bool { return !strings.HasPrefix(k, "formd.") })
 	text := lists.Join(own, " ", func(k string) string { return k + "=" + m[k] })
-	if label, says := m[plan.AcceptLabel]; says {
+	if label, says := m[nodelabel.Accept]; says {
 		text = strings.TrimSpace("accept=" + api.DescribeAcceptLabel(label) + " " + text)
 	}
 	return text

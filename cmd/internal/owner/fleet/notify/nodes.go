@@ -8,7 +8,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/protocol/api"
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/appspec"
-	"github.com/formthefog/formation/crdt/place/plan"
+	"github.com/formthefog/formation/crdt/nodelabel"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/internal/lists"
 )
@@ -60,7 +60,7 @@ func rankNodes(owner stmt.Key, isPublic bool, nodes []api.Node, instances []api.
 		for _, n := range nodes {
 			isAble[n.Key] = n.Live != "dead" || slices.Contains(present, n.Key)
 			// Any node can name an operator, so in a public network only the root's word counts.
-			if isOwn && (n.Operator == owner || !isPublic && slices.Contains(n.Operators, owner)) || !isOwn && trustsAll && plan.Welcomes(n.Labels, &appspec.Spec{Owner: owner}) {
+			if isOwn && (n.Operator == owner || !isPublic && slices.Contains(n.Operators, owner)) || !isOwn && trustsAll && nodelabel.Welcomes(n.Labels, &appspec.Spec{Owner: owner}) {
 				ranked = append(ranked, n.Key)
 			}
 		}

@@ -10,7 +10,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/owner/conn/client"
 	"github.com/formthefog/formation/cmd/internal/protocol/api"
 	"github.com/formthefog/formation/crdt"
-	"github.com/formthefog/formation/crdt/place/plan"
+	"github.com/formthefog/formation/crdt/nodelabel"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/internal/codes"
 )
@@ -108,7 +108,7 @@ func TestConcernsAboutAnApp(t *testing.T) {
 			i.Protection = []api.Protection{{Wanted: 2, InStep: 2, Epoch: 1, LacksRoom: true}}
 		}, "warning no-takeover; explain web"},
 		{func(i *api.Instance) {
-			i.Spec.Labels, i.Spec.Frozen, i.Simulated = map[string]string{plan.VolumesLabel: plan.VolumesKept}, true, true
+			i.Spec.Labels, i.Spec.Frozen, i.Simulated = map[string]string{nodelabel.Volumes: nodelabel.VolumesKept}, true, true
 		}, "warning unprotected; inspect web\nwarning frozen; restart web\nnotice no-copies; update web --replicate sync"},
 		// A node may send any name.
 		{func(i *api.Instance) { fail(i, api.StatusFailure, codes.FetchFailed); i.Name = "web; echo" }, "critical failed; logs " + someID + "; explain " + someID},

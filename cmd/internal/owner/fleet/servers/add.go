@@ -21,7 +21,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/protocol/text/progress"
 	"github.com/formthefog/formation/cmd/internal/protocol/text/usererr"
 	"github.com/formthefog/formation/crdt/appspec"
-	"github.com/formthefog/formation/crdt/place/plan"
+	"github.com/formthefog/formation/crdt/nodelabel"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/internal/clip"
 	"github.com/formthefog/formation/internal/lists"
@@ -291,7 +291,7 @@ func (p *AddPlan) warnOfNode(ctx context.Context, self api.Self, node api.Node, 
 			progress.Warn(ctx, KindServer, "formd on %s: %s", p.host(), clip.Printable(w))
 		}
 	}
-	if !plan.Welcomes(node.Labels, &appspec.Spec{Owner: p.owner}) {
+	if !nodelabel.Welcomes(node.Labels, &appspec.Spec{Owner: p.owner}) {
 		progress.Warn(ctx, KindServer, "the node does not accept your apps\nhint: {form node add %s --set accept=operator}", p.request.Target)
 	}
 	if node.Draining {

@@ -18,6 +18,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/protocol/text/usererr"
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/appspec"
+	"github.com/formthefog/formation/crdt/nodelabel"
 	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/internal/codes"
@@ -215,9 +216,9 @@ func (w *weigher) addUncopied(s slotOf, r api.Replica, eligible []api.Node) {
 	runsElsewhere := slices.ContainsFunc(i.Replicas, func(o api.Replica) bool { return o.Node != w.node.Key && o.Ready })
 	copies := advice.Textf("first give it copies: {form update %s --replicate sync}", i.Name)
 	switch {
-	case i.Spec.Labels[plan.VolumesLabel] != "" && w.isDead:
+	case i.Spec.Labels[nodelabel.Volumes] != "" && w.isDead:
 		w.lose(advice.Textf("start the node again: {form node add USER@HOST}"), "the volumes of %s exist only on this node", s)
-	case i.Spec.Labels[plan.VolumesLabel] != "" && !i.HasCopies():
+	case i.Spec.Labels[nodelabel.Volumes] != "" && !i.HasCopies():
 		w.lose(copies, "the volumes of %s exist only on this node", s)
 	case appinfo.HasWrittenData(r) && w.isDead:
 		w.lose(advice.Textf("start the node again: {form node add USER@HOST}"), "the data of %s exists only on this node", s)

@@ -15,7 +15,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/protocol/config"
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/appspec"
-	"github.com/formthefog/formation/crdt/place/plan"
+	"github.com/formthefog/formation/crdt/nodelabel"
 	"github.com/formthefog/formation/crdt/stmt"
 )
 
@@ -182,10 +182,10 @@ func TestWhatARemovalWouldLose(t *testing.T) {
 		}
 		return i
 	}
-	volumes := func(i *api.Instance) { i.Spec.Labels[plan.VolumesLabel] = "1" }
+	volumes := func(i *api.Instance) { i.Spec.Labels[nodelabel.Volumes] = "1" }
 	copied := func(holder stmt.Key, standbys ...stmt.Key) func(*api.Instance) {
 		return func(i *api.Instance) {
-			i.Spec.Labels[plan.CopiesLabel], i.Replicas[0].Node, i.Protection = plan.CopiesKept, holder, []api.Protection{{Holder: holder}}
+			i.Spec.Labels[nodelabel.Copies], i.Replicas[0].Node, i.Protection = nodelabel.CopiesKept, holder, []api.Protection{{Holder: holder}}
 			for _, k := range standbys {
 				i.Protection[0].Copies = append(i.Protection[0].Copies, api.Copy{Node: k, State: crdt.CopyInStep})
 			}

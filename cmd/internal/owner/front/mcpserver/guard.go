@@ -19,7 +19,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/protocol/text/phrase"
 	"github.com/formthefog/formation/cmd/internal/protocol/text/progress"
 	"github.com/formthefog/formation/cmd/internal/protocol/text/usererr"
-	"github.com/formthefog/formation/crdt/place/plan"
+	"github.com/formthefog/formation/crdt/nodelabel"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/internal/codes"
 	"github.com/formthefog/formation/internal/lists"
@@ -151,7 +151,7 @@ func (s *Server) planProtection(r risk, survey client.DiskSurvey, rights client.
 		return usererr.Errorf(api.ExitNotAllowed, "the data of %s could not be brought back, because %s; nothing was changed", name, why).
 			Hint("to do it without that way back, the person can run: %s", r.command)
 	}
-	hasVolumes := i.Spec.Labels[plan.VolumesLabel] == plan.VolumesKept
+	hasVolumes := i.Spec.Labels[nodelabel.Volumes] == nodelabel.VolumesKept
 	isRemoved := func(slot int) bool { return r.deletes || r.keepsReplicas > 0 && slot >= r.keepsReplicas }
 	removed := lists.Filter(slotsWithData(i, survey), isRemoved)
 	if i.Desired.Replicas > 1 && !slices.ContainsFunc(removed, func(slot int) bool { return !slices.Contains(r.blank, slot) }) {

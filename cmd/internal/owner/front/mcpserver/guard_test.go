@@ -10,7 +10,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/protocol/api"
 	"github.com/formthefog/formation/cmd/internal/protocol/appinfo"
 	"github.com/formthefog/formation/cmd/internal/protocol/text/usererr"
-	"github.com/formthefog/formation/crdt/place/plan"
+	"github.com/formthefog/formation/crdt/nodelabel"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/internal/codes"
 )
@@ -59,7 +59,7 @@ func TestDataIsProtectedOrTheChangeIsRefused(t *testing.T) {
 	} {
 		i, node := api.Instance{Name: "db", Pack: "P", Desired: api.Desired{Replicas: c.replicas}}, stmt.Key{1}
 		if strings.Contains(c.has, "volumes") {
-			i.Spec.Labels = map[string]string{plan.VolumesLabel: plan.VolumesKept}
+			i.Spec.Labels = map[string]string{nodelabel.Volumes: nodelabel.VolumesKept}
 		}
 		var survey client.DiskSurvey
 		for slot := range c.replicas {

@@ -15,7 +15,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/protocol/release"
 	"github.com/formthefog/formation/cmd/internal/protocol/text/progress"
 	"github.com/formthefog/formation/crdt/appspec"
-	"github.com/formthefog/formation/crdt/place/plan"
+	"github.com/formthefog/formation/crdt/nodelabel"
 	"github.com/formthefog/formation/fogvm/build/image"
 	"github.com/formthefog/formation/fogvm/build/squashfs"
 	"github.com/formthefog/formation/store"
@@ -54,7 +54,7 @@ func hasCarriedOver(i api.Instance) bool {
 		}
 	}
 	// After a rollback to the pack with the copies, the variable stays, and the label does not.
-	return i.Spec.Env[keepDiskVariable] == carriesOver && i.Spec.Labels[plan.MountsLabel] != "" && len(ready) >= max(i.Desired.Replicas, 1)
+	return i.Spec.Env[keepDiskVariable] == carriesOver && i.Spec.Labels[nodelabel.Mounts] != "" && len(ready) >= max(i.Desired.Replicas, 1)
 }
 
 // planCarryOver decides whether the replicas must keep their disks, because the data of writable
@@ -113,7 +113,7 @@ const conflictsTimeout = time.Minute
 // reportConflicts names the files that both sides had changed when a service started.
 func (d *Plan) reportConflicts(ctx context.Context, s *service) {
 	run := s.plan.Root.Run
-	hadFiles := run.NeedsMerging() || s.old.Labels[plan.MountsLabel] != ""
+	hadFiles := run.NeedsMerging() || s.old.Labels[nodelabel.Mounts] != ""
 	if s.done == Unchanged || s.done == Created || !hadFiles {
 		return
 	}

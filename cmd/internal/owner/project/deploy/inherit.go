@@ -17,7 +17,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/protocol/text/progress"
 	"github.com/formthefog/formation/cmd/internal/protocol/text/usererr"
 	"github.com/formthefog/formation/crdt"
-	"github.com/formthefog/formation/crdt/place/plan"
+	"github.com/formthefog/formation/crdt/nodelabel"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/fogvm/build/image"
 	"github.com/formthefog/formation/store"
@@ -209,7 +209,7 @@ func (d *Plan) fetchAbandoned(ctx context.Context, au *crdt.Author, i projectIns
 	first := max(0, slices.IndexFunc(records, func(r crdt.Record) bool { return r.Spec.Pack == serving }))
 	seen := map[string]bool{serving: true}
 	for _, r := range append(records[first:], crdt.Record{Spec: i.Spec}) {
-		if seen[r.Spec.Pack] || r.Spec.Labels[plan.MountsLabel] == "" {
+		if seen[r.Spec.Pack] || r.Spec.Labels[nodelabel.Mounts] == "" {
 			continue
 		}
 		seen[r.Spec.Pack] = true

@@ -9,10 +9,10 @@ import (
 	storerun "github.com/formthefog/formation/store/run"
 )
 
-// optionalNeed follows a name in crdt.Spec.Needs that orders only the stops. A restore does not wait for such an instance.
+// optionalNeed follows a name in appspec.Spec.Needs that orders only the stops. A restore does not wait for such an instance.
 const optionalNeed = ":optional"
 
-// nameNeed returns the instance of an entry of crdt.Spec.Needs.
+// nameNeed returns the instance of an entry of appspec.Spec.Needs.
 func nameNeed(entry string) string {
 	name, _, _ := strings.Cut(entry, ":")
 	return name

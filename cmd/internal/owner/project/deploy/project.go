@@ -27,7 +27,7 @@ import (
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/names"
-	"github.com/formthefog/formation/crdt/place/plan"
+	"github.com/formthefog/formation/crdt/nodelabel"
 	"github.com/formthefog/formation/crdt/reach"
 	"github.com/formthefog/formation/fogvm/build/credential"
 	"github.com/formthefog/formation/internal/codes"
@@ -143,7 +143,9 @@ type projectInstance struct {
 	written                       codes.Written // on the disks of all its replicas; see readWritten
 }
 
-func (i projectInstance) hasVolumes() bool { return i.Labels[plan.VolumesLabel] == plan.VolumesKept }
+func (i projectInstance) hasVolumes() bool {
+	return i.Labels[nodelabel.Volumes] == nodelabel.VolumesKept
+}
 
 func (i projectInstance) hasData() bool {
 	return i.hasVolumes() || i.written == codes.WrittenData || i.Env[keepDiskVariable] != ""
@@ -162,7 +164,7 @@ func findProject(ctx context.Context, c *client.Client, s *store.Store, mine []a
 		case !ok:
 		case marked == p.DockerName && storerun.ServiceInstance(project, service) == spec.Name:
 			out = append(out, projectInstance{Spec: spec, service: service})
-		case marked == "" && (spec.Labels[plan.VolumesLabel] == plan.VolumesKept || spec.HasCopies()):
+		case marked == "" && (spec.Labels[nodelabel.Volumes] == nodelabel.VolumesKept || spec.HasCopies()):
 			// An instance from form restore has the pack, but not the variables.
 			switch root, err := readPackOf(ctx, c, s, spec); {
 			case err != nil && p.Declares(spec.Name):

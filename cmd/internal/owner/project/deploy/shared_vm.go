@@ -13,7 +13,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/protocol/text/usererr"
 	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/names"
-	"github.com/formthefog/formation/crdt/place/plan"
+	"github.com/formthefog/formation/crdt/nodelabel"
 	"github.com/formthefog/formation/crdt/reach"
 	"github.com/formthefog/formation/fogvm/build/image"
 	"github.com/formthefog/formation/internal/lists"
@@ -105,7 +105,7 @@ func (d *Plan) foreignInstanceError(name string) error {
 // needsPackOf reports whether a service could miss its data if the plan does not know the pack of i.
 func (d *Plan) needsPackOf(i projectInstance) bool {
 	return i.hasData() && i.Env[names.ServicesVariable] != "" || slices.ContainsFunc(d.request.Project.Services, func(s *compose.Service) bool {
-		return s.Instance == i.Name && (i.Env[keepDiskVariable] != "" || i.Labels[plan.MountsLabel] != "" || i.hasData() && s.RunsIn != "")
+		return s.Instance == i.Name && (i.Env[keepDiskVariable] != "" || i.Labels[nodelabel.Mounts] != "" || i.hasData() && s.RunsIn != "")
 	})
 }
 

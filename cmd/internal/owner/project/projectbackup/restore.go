@@ -23,7 +23,7 @@ import (
 	storerun "github.com/formthefog/formation/store/run"
 )
 
-// Completed follows a name in crdt.Spec.Needs if that instance must have ended.
+// Completed follows a name in appspec.Spec.Needs if that instance must have ended.
 const Completed = ":completed"
 
 // RestoreRequest says which project to restore.

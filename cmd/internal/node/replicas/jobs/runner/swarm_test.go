@@ -17,6 +17,7 @@ import (
 
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/appspec"
+	"github.com/formthefog/formation/crdt/nodelabel"
 	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/fogvm/guestwire"
@@ -127,7 +128,7 @@ func (s *swarm) describe(n *node) Instance {
 		MayRun: func(*appspec.Spec, stmt.Key) bool { return true },
 	}
 	for _, o := range s.nodes {
-		w.Nodes = append(w.Nodes, crdt.Node{Key: o.key, Labels: map[string]string{plan.JobsLabel: plan.JobsRun}, Total: crdt.Resources{CPUs: 8, Memory: 1 << 36, Disk: 1 << 40}})
+		w.Nodes = append(w.Nodes, crdt.Node{Key: o.key, Labels: map[string]string{nodelabel.Jobs: nodelabel.JobsRun}, Total: crdt.Resources{CPUs: 8, Memory: 1 << 36, Disk: 1 << 40}})
 		if o != n && (o.isDead || o.side != n.side) {
 			w.Dead[o.key] = time.Hour
 		}

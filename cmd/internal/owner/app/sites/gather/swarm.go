@@ -8,11 +8,10 @@ import (
 	"github.com/formthefog/formation/cmd/internal/owner/conn/client"
 	"github.com/formthefog/formation/cmd/internal/protocol/accesslog"
 	"github.com/formthefog/formation/cmd/internal/protocol/api"
-	"github.com/formthefog/formation/cmd/internal/protocol/nodelabel"
 	"github.com/formthefog/formation/cmd/internal/protocol/text/progress"
 	"github.com/formthefog/formation/cmd/internal/protocol/text/usererr"
 	"github.com/formthefog/formation/crdt/appspec"
-	"github.com/formthefog/formation/crdt/place/plan"
+	"github.com/formthefog/formation/crdt/nodelabel"
 	"github.com/formthefog/formation/crdt/stmt"
 )
 
@@ -45,7 +44,7 @@ func (s *swarmSource) List(ctx context.Context) (out []Ingress, err error) {
 	}
 	spec := appspec.Spec{ID: s.i.ID, Owner: s.i.Owner}
 	nodes = slices.DeleteFunc(nodes, func(n api.Node) bool {
-		return n.Labels[nodelabel.Ingress] == "" || !plan.ServesSite(n.Labels, &spec)
+		return n.Labels[nodelabel.Ingress] == "" || !nodelabel.ServesSite(n.Labels, &spec)
 	})
 	for _, n := range nodes {
 		name, why := s.c.NodeName(ctx, n.Key), ""

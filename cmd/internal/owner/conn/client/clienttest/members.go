@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/nodelabel"
 	"github.com/formthefog/formation/crdt/place"
 	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/crdt/statesync"
@@ -32,7 +33,7 @@ func (n *Node) Join(name string, key ed25519.PrivateKey) Member {
 		must(n.T, err)
 		n.T.Cleanup(func() { must(n.T, m.State.Close()) })
 	}
-	labels := map[string]string{plan.VolumesLabel: plan.VolumesKept, plan.CopiesLabel: plan.CopiesKept, place.ProtocolLabel: strconv.Itoa(plan.Protocol)}
+	labels := map[string]string{nodelabel.Volumes: nodelabel.VolumesKept, nodelabel.Copies: nodelabel.CopiesKept, place.ProtocolLabel: strconv.Itoa(nodelabel.Protocol)}
 	must(n.T, m.State.SetNode(n.T.Context(), crdt.Node{Name: name, Addrs: addrs, Labels: labels, Total: crdt.Resources{CPUs: 4, Memory: 8 << 30, Disk: 100 << 30}}))
 	m.gossip()
 	return m

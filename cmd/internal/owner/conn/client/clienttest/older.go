@@ -4,8 +4,8 @@ import (
 	"maps"
 
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/nodelabel"
 	"github.com/formthefog/formation/crdt/place"
-	"github.com/formthefog/formation/crdt/place/plan"
 )
 
 // ChangeRecord publishes what change makes of the member's record.
@@ -22,7 +22,7 @@ func (m Member) ChangeRecord(change func(*crdt.Node)) {
 func (m Member) Downgrade() {
 	m.via.T.Helper()
 	m.ChangeRecord(func(n *crdt.Node) {
-		n.Version, n.Labels[plan.FeaturesLabel] = "bac285a6", plan.OwnFeatures
+		n.Version, n.Labels[nodelabel.Features] = "bac285a6", nodelabel.OwnFeatures
 		delete(n.Labels, place.ProtocolLabel)
 	})
 }

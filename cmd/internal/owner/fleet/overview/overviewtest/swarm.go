@@ -27,8 +27,8 @@ import (
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/authors"
+	"github.com/formthefog/formation/crdt/nodelabel"
 	"github.com/formthefog/formation/crdt/place"
-	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/internal/codes"
 )
@@ -104,8 +104,8 @@ func (s *Swarm) addNode(n int) {
 		Key: stmt.KeyOf(key), Name: NodeName(n), Region: []string{"eu", "us", "asia"}[n%3], Version: "test", Accel: "kvm",
 		Total: crdt.Resources{CPUs: 16, Memory: 64 << 30, Disk: 1 << 40}, Holds: []string{pack},
 		Labels: map[string]string{
-			place.ProtocolLabel: strconv.Itoa(plan.Protocol), plan.FeaturesLabel: plan.OwnFeatures,
-			plan.VolumesLabel: plan.VolumesKept, plan.CopiesLabel: plan.CopiesKept, plan.HostsLabel: plan.HostsNamed,
+			place.ProtocolLabel: strconv.Itoa(nodelabel.Protocol), nodelabel.Features: nodelabel.OwnFeatures,
+			nodelabel.Volumes: nodelabel.VolumesKept, nodelabel.Copies: nodelabel.CopiesKept, nodelabel.Hosts: nodelabel.HostsNamed,
 		},
 	}
 	for _, transport := range []string{"tcp/7420", "udp/7420/quic-v1"} {
@@ -250,6 +250,6 @@ func (s *Swarm) Statuses() int64 { return s.node.statuses.Load() }
 func (s *Swarm) MakeOlder(n int) {
 	s.t.Helper()
 	s.ChangeNode(n, func(record *crdt.Node) {
-		record.Version, record.Labels = "bac285a6", map[string]string{plan.VolumesLabel: plan.VolumesKept, plan.FeaturesLabel: plan.OwnFeatures}
+		record.Version, record.Labels = "bac285a6", map[string]string{nodelabel.Volumes: nodelabel.VolumesKept, nodelabel.Features: nodelabel.OwnFeatures}
 	})
 }

@@ -18,7 +18,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/protocol/api"
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/appspec"
-	"github.com/formthefog/formation/crdt/place/plan"
+	"github.com/formthefog/formation/crdt/nodelabel"
 )
 
 func call(ctx context.Context, c *client.Client, name, input string) (any, error) {
@@ -35,7 +35,7 @@ func TestThePageOffersAFixOnlyIfAReleaseMayHelp(t *testing.T) {
 	}
 	crashed, queued, stranded := on[0][0], on[1][0], on[1][1]
 	swarm.CrashApp(crashed, "it exited with code 1")
-	swarm.ChangeApp(stranded, func(s *appspec.Spec) { s.Labels = map[string]string{plan.VolumesLabel: plan.VolumesKept} })
+	swarm.ChangeApp(stranded, func(s *appspec.Spec) { s.Labels = map[string]string{nodelabel.Volumes: nodelabel.VolumesKept} })
 	swarm.KillNode(1)
 	c := swarm.Dial(swarm.OwnerConfig())
 	for app, want := range map[int][3]bool{crashed: {false, false, true}, queued: {true, false, false}, stranded: {true, true, false}} {

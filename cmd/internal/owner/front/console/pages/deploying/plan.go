@@ -16,7 +16,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/protocol/text/progress"
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/appspec"
-	"github.com/formthefog/formation/crdt/place/plan"
+	"github.com/formthefog/formation/crdt/nodelabel"
 	"github.com/formthefog/formation/crdt/reach"
 	"github.com/formthefog/formation/internal/lists"
 )
@@ -81,7 +81,7 @@ func describeShip(ctx context.Context, c *client.Client, p *ship.Plan, action de
 func listLosses(p *ship.Plan) (losses []string) {
 	before, after := p.Before, p.After
 	add := func(format string, args ...any) { losses = append(losses, fmt.Sprintf(format, args...)) }
-	if p.ReplacesDisk && before.Labels[plan.VolumesLabel] == plan.VolumesKept {
+	if p.ReplacesDisk && before.Labels[nodelabel.Volumes] == nodelabel.VolumesKept {
 		add("The disk of %s is replaced. Its volumes stay, but it loses the files that it wrote elsewhere. Nodes keep the old disk for seven days.", after.Name)
 	} else if p.ReplacesDisk {
 		add("The disk of %s is replaced, so it loses all files that it wrote. Nodes keep the old disk for seven days.", after.Name)

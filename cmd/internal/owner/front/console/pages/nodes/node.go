@@ -13,7 +13,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/protocol/api"
 	"github.com/formthefog/formation/cmd/internal/protocol/history"
 	"github.com/formthefog/formation/cmd/internal/protocol/text/usererr"
-	"github.com/formthefog/formation/crdt/place/plan"
+	"github.com/formthefog/formation/crdt/nodelabel"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/internal/lists"
 )
@@ -50,15 +50,15 @@ func readDetails(ctx context.Context, c *client.Client, r Ref) (Details, error) 
 	if err != nil {
 		return Details{}, err
 	}
-	reserve, perOwner := plan.LimitsIn(n.Labels)
+	reserve, perOwner := nodelabel.LimitsIn(n.Labels)
 	labels := maps.Clone(n.Labels)
-	delete(labels, plan.AcceptLabel)
+	delete(labels, nodelabel.Accept)
 	d := Details{
 		Version: n.Version, Accel: n.Accel, Addresses: lists.OrEmpty(n.Addrs), Operators: lists.OrEmpty(n.Operators), Assigned: n.Operator, Contact: n.Contact,
-		Accepts: api.DescribeAcceptLabel(n.Labels[plan.AcceptLabel]), Labels: admin.NodeLabelsText(labels), Packs: len(n.Holds),
+		Accepts: api.DescribeAcceptLabel(n.Labels[nodelabel.Accept]), Labels: admin.NodeLabelsText(labels), Packs: len(n.Holds),
 		Reserved: admin.LimitsText(stmt.Quota{CPUs: reserve.CPUs, Memory: reserve.Memory, Disk: reserve.Disk}), PerOwner: admin.LimitsText(perOwner),
 		Strangers: admin.StrangerLimitsText(n.StrangerLimits), Twin: n.Twin, Equivocations: admin.EquivocationsText(n.Equivocations),
-		Unwritable: plan.Unwritable(n.Labels), Vouches: lists.OrEmpty(n.Vouches), Events: logs.RecentEvents(ctx, c, api.HistoryOptions{Node: n.Key}),
+		Unwritable: nodelabel.Unwritable(n.Labels), Vouches: lists.OrEmpty(n.Vouches), Events: logs.RecentEvents(ctx, c, api.HistoryOptions{Node: n.Key}),
 	}
 	me, err := c.OwnerFilter()
 	if me == nil {

@@ -12,6 +12,8 @@ import (
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/lease"
+	"github.com/formthefog/formation/crdt/lease/leasing"
+	"github.com/formthefog/formation/crdt/nodelabel"
 	"github.com/formthefog/formation/crdt/stmt"
 )
 
@@ -21,7 +23,7 @@ var leaseTimes = lease.Times{Lease: 12 * time.Second, Margin: 2 * time.Second}
 // reach the nodes that the node reaches.
 type leaseDriver struct {
 	voter  *lease.Voter
-	tenant *LeaseManager
+	tenant *leasing.Manager
 	until  map[string]time.Duration // by VM ID: the deadline that each shim received
 }
 
@@ -33,7 +35,7 @@ func (c *cluster) leaseDriverOf(n *simNode) *leaseDriver {
 	if b == nil {
 		// The voter has been running for a long time.
 		v := lease.NewVoter(leaseTimes, "boot", epoch, &lease.Memory{Boot: "boot"})
-		b = &leaseDriver{voter: v, tenant: NewLeaseManager(leaseTimes, n.key), until: map[string]time.Duration{}}
+		b = &leaseDriver{voter: v, tenant: leasing.NewManager(leaseTimes, n.key), until: map[string]time.Duration{}}
 		c.leaseDrivers[n.id] = b
 	}
 	return b
@@ -43,17 +45,17 @@ func (c *cluster) mayRun(n *simNode, id string, vm *simVM) bool {
 	return !vm.fenced || epoch+c.now < c.leaseDriverOf(n).until[id]
 }
 
-func (c *cluster) leases(n *simNode) map[string]LeaseStatus {
+func (c *cluster) leases(n *simNode) map[string]leasing.Status {
 	return c.leaseDriverOf(n).tenant.Status(epoch + c.now)
 }
 
 // stepLeases does for one node what the real driver does.
-func (c *cluster) stepLeases(n *simNode, want []Lease) {
+func (c *cluster) stepLeases(n *simNode, want []leasing.Lease) {
 	b := c.leaseDriverOf(n)
 	b.tenant.Want(want)
-	vms := map[string]FencedVM{}
+	vms := map[string]leasing.VM{}
 	for id, vm := range n.vms {
-		vms[id] = FencedVM{Fenced: vm.fenced, HeldUntil: b.until[id], Stopped: !vm.run}
+		vms[id] = leasing.VM{IsLeased: vm.fenced, HeldUntil: b.until[id], Stopped: !vm.run}
 	}
 	for news := true; news; {
 		out := b.tenant.Step(epoch+c.now, vms, func() uint64 { return uint64(c.now) })
@@ -103,10 +105,10 @@ func (c *cluster) answerRequest(voter, from *simNode, r lease.Request) lease.Ans
 	return a
 }
 
-// executing returns the nodes on which the VM of a fenced instance executes now.
+// executing returns the nodes on which the VM of a leased instance executes now.
 func (c *cluster) executing(id string) (out []int) {
 	for _, n := range c.nodes {
-		if vm := n.vms[VMID(id, 0)]; vm != nil && vm.run && c.mayRun(n, VMID(id, 0), vm) {
+		if vm := n.vms[appspec.VMID(id, 0)]; vm != nil && vm.run && c.mayRun(n, appspec.VMID(id, 0), vm) {
 			out = append(out, n.id)
 		}
 	}
@@ -118,7 +120,7 @@ func (c *cluster) fencedRun(d time.Duration) {
 	for end := c.now + d; c.now < end; {
 		for _, n := range c.nodes {
 			if !n.up {
-				c.leaseDriverOf(n).tenant = NewLeaseManager(leaseTimes, n.key) // the VMs keep their deadlines
+				c.leaseDriverOf(n).tenant = leasing.NewManager(leaseTimes, n.key) // the VMs keep their deadlines
 			}
 		}
 		c.run(c.tick)
@@ -152,11 +154,11 @@ func TestServingNodeKeepsReplicaAcrossUpgrade(t *testing.T) {
 		s.Replicas, s.Partition, s.Voters = 1, contract, []stmt.Key{{1}, {2}, {3}}
 		w.Seen = map[stmt.Key]bool{{1}: true, {2}: true, {3}: true}
 		for i := range w.Nodes {
-			w.Nodes[i].Labels = map[string]string{DisksLabel: DisksKept}
+			w.Nodes[i].Labels = map[string]string{nodelabel.Disks: nodelabel.DisksKept}
 		}
 		former, served := claimOf(1, 0, crdt.ClaimRunning, true), claimOf(2, 0, crdt.ClaimRunning, true)
 		served.Generation = 2
-		disk := VMStatus{Incarnation: Incarnation(s, s.Pack), Restart: RestartToken(s), Phase: VMStopped, HasData: true}
+		disk := VMStatus{Incarnation: appspec.Incarnation(s, s.Pack), Restart: RestartToken(s), Phase: VMStopped, HasData: true}
 		decide := func(self byte) Output {
 			return Plan(Input{Self: stmt.Key{self}, World: w, VMs: map[string]VMStatus{"web-0": disk}, Packs: map[string]PackStatus{"p1": {State: Complete}}})
 		}
@@ -307,7 +309,7 @@ func TestFence(t *testing.T) {
 	})
 }
 
-// In any history, a fenced replica executes on at most one node. Once all nodes are back and
+// In any history, a leased replica executes on at most one node. Once all nodes are back and
 // connected, it is served.
 func TestFencedAnyHistory(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {

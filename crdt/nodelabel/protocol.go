@@ -1,7 +1,8 @@
-package plan
+package nodelabel
 
 import (
 	"slices"
+	"strings"
 
 	"github.com/formthefog/formation/crdt/place"
 )
@@ -29,4 +30,17 @@ func ProtocolOf(labels map[string]string, features []string) int {
 // IsBelowFloor reports whether a node with these labels is too old for anything but its upgrade.
 func IsBelowFloor(labels map[string]string) bool {
 	return ProtocolOf(labels, FeaturesOf(labels)) < ProtocolFloor
+}
+
+// Features is the node label that lists a node's features, separated by commas.
+const Features = "formd.features"
+
+// OwnFeatures is the value of Features. It never changes: version bac285a6 asks a node only for what this list
+// names, and later abilities raise Protocol.
+const OwnFeatures = "disks,checkpoints,history,uploads,builds,guest-settings,codes,status-events,restores,log-times,disk-copies," +
+	"erase,backups,project-backups,host-keys,usage,budgets,publish,cutoffs,jobs,pass-through,domains,overview,records,orders,sealed,sleep"
+
+// FeaturesOf returns the features of a node with these labels. It never returns nil.
+func FeaturesOf(labels map[string]string) []string {
+	return strings.FieldsFunc(labels[Features], func(r rune) bool { return r == ',' })
 }

@@ -1,4 +1,3 @@
-// Package nodelabel has the syntax of the labels that nodes publish and that specs ask for, and the labels of an ingress.
 package nodelabel
 
 import (

@@ -3,28 +3,10 @@ package plan
 import (
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/appspec"
-	"github.com/formthefog/formation/crdt/stmt"
+	"github.com/formthefog/formation/crdt/lease/leasing"
 	"github.com/formthefog/formation/internal/codes"
 	"github.com/formthefog/formation/internal/lists"
 )
-
-// Lease is the right to run the one active replica of a fenced instance. A majority of the
-// instance's voters grants it.
-type Lease struct {
-	Instance string
-	Slot     int
-	Term     uint64
-	Voters   []stmt.Key
-}
-
-// LeaseStatus is the state of a lease that this node has requested.
-type LeaseStatus struct {
-	Held   bool
-	Reason string // why it is not held
-	// Outdated is true if voters refuse the lease because they know a later claim on the slot,
-	// although no node holds the lease under that claim.
-	Outdated bool
-}
 
 // activeSpec returns s with Replicas set to the number of replicas that run. Under fence only one
 // runs. The others are standbys, which keep the pack and have no claim.
@@ -42,7 +24,7 @@ func (p *planner) requestLease(s *appspec.Spec, c crdt.Claim) {
 	if n := len(p.out.Leases); n > 0 && p.out.Leases[n-1].Instance == s.ID {
 		return
 	}
-	p.out.Leases = append(p.out.Leases, Lease{Instance: s.ID, Slot: c.Slot, Term: s.Term, Voters: s.Voters})
+	p.out.Leases = append(p.out.Leases, leasing.Lease{Instance: s.ID, Slot: c.Slot, Term: s.Term, Voters: s.Voters})
 }
 
 // awaitLease keeps a VM from starting until the lease is held. It also stops a VM that its shim
@@ -67,7 +49,7 @@ func (p *planner) awaitLease(s *appspec.Spec, c crdt.Claim, vm VMStatus, exists 
 	return true
 }
 
-// needsOnlyLease reports whether the holder of a fenced instance has everything but the lease,
+// needsOnlyLease reports whether the holder of a leased instance has everything but the lease,
 // which this node must then release.
 func needsOnlyLease(s *appspec.Spec, holder crdt.Claim) bool {
 	return s.Partition == appspec.PartitionFence && holder.Phase != crdt.ClaimClaimed && holder.Phase != crdt.ClaimFetching

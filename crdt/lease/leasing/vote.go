@@ -1,4 +1,4 @@
-package plan
+package leasing
 
 import (
 	"slices"
@@ -10,9 +10,9 @@ import (
 	"github.com/formthefog/formation/crdt/stmt"
 )
 
-// LeaseRequest is the message in which a node asks a voter for a lease. The voter learns the sender
+// Request is the message in which a node asks a voter for a lease. The voter learns the sender
 // from the connection, and the sender's claim from its own view.
-type LeaseRequest struct {
+type Request struct {
 	Instance      string
 	Set           lease.SetID
 	Nonce         uint64
@@ -24,10 +24,10 @@ func isLeaseVoter(s *appspec.Spec, node stmt.Key) bool {
 	return s.Partition == appspec.PartitionFence && slices.Contains(s.Voters, node)
 }
 
-// CheckLeaseRequest checks a request against the view of the voter self. It returns the request to pass to
+// CheckRequest checks a request against the view of the voter self. It returns the request to pass to
 // that node's lease.Voter, and the highest generation of the claims that count. If refusal is not
 // empty, the request must not be passed on.
-func CheckLeaseRequest(v *crdt.View, self, from stmt.Key, q LeaseRequest) (r lease.Request, known uint64, refusal string) {
+func CheckRequest(v *crdt.View, self, from stmt.Key, q Request) (r lease.Request, known uint64, refusal string) {
 	s, ok := v.Instance(q.Instance)
 	if !ok || !v.OwnerAllowed(s.Owner) || !isLeaseVoter(&s, self) || q.Set != lease.SetOf(s.Term, s.Voters) {
 		return r, 0, "it does not vote on this"
@@ -51,7 +51,7 @@ func CheckLeaseRequest(v *crdt.View, self, from stmt.Key, q LeaseRequest) (r lea
 	}, known, ""
 }
 
-// UpdateVoter brings a voter up to date with the fenced instances in v, so that a new voter's waiting
+// UpdateVoter brings a voter up to date with the leased instances in v, so that a new voter's waiting
 // period starts when its node first sees the instance. It reports whether the voter's state changed
 // and must be saved.
 func UpdateVoter(v *crdt.View, self stmt.Key, now time.Duration, voter *lease.Voter) (changed bool) {

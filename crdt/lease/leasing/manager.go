@@ -1,16 +1,20 @@
-package plan
+// Package leasing joins the leases of package lease to one node: to its View, its plan and its VMs. It is pure.
+package leasing
 
 import (
+	"maps"
+	"slices"
 	"time"
 
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/lease"
 	"github.com/formthefog/formation/crdt/stmt"
 )
 
-// LeaseManager acquires and renews the leases of one node. It requests the leases in Output, tells each
+// Manager acquires and renews the leases of one node. It requests the leases in Output, tells each
 // VM's shim until when the VM may run, and releases a lease once its VM is certain not to run. It
 // has state but no clock or I/O, and is not safe for concurrent use.
-type LeaseManager struct {
+type Manager struct {
 	// Run identifies this host to voters; see lease.Request. Set it before the first Step.
 	Run uint64
 	// Show returns a voter's name for people. If it is nil, statuses name no voters.
@@ -27,13 +31,13 @@ type heldLease struct {
 	vm         string // ID
 	holder     *lease.Holder
 	extending  int // extensions on their way to the shim
-	lastStatus LeaseStatus
+	lastStatus Status
 }
 
-// FencedVM is what a LeaseManager needs to know about a VM on its host.
-type FencedVM struct {
-	// Fenced is true if the VM runs only until HeldUntil, the last deadline that its shim received.
-	Fenced    bool
+// VM is what a Manager needs to know about a VM on its host.
+type VM struct {
+	// IsLeased is true if the VM runs only until HeldUntil, the last deadline that its shim received.
+	IsLeased  bool
 	HeldUntil time.Duration
 	// Stopped is true if the VM does not run, and will not start without a request.
 	Stopped bool
@@ -47,21 +51,21 @@ type Extension struct {
 	Until        time.Duration
 }
 
-// LeaseStep is what to do now. Lists have a fixed order.
-type LeaseStep struct {
+// Step is what to do now. Lists have a fixed order.
+type Step struct {
 	Asks    []lease.Ask
 	Tell    []Extension // call Told for each
 	Changed bool        // the result of Status changed
 }
 
-// NewLeaseManager returns a LeaseManager without leases.
-func NewLeaseManager(t lease.Times, self stmt.Key) *LeaseManager {
-	return &LeaseManager{times: t, self: self, want: map[string]Lease{}, held: map[string]*heldLease{}}
+// NewManager returns a Manager without leases.
+func NewManager(t lease.Times, self stmt.Key) *Manager {
+	return &Manager{times: t, self: self, want: map[string]Lease{}, held: map[string]*heldLease{}}
 }
 
 // Want replaces the set of leases to request and renew. A lease that is no longer wanted is renewed
 // until its VM has stopped, and then released.
-func (t *LeaseManager) Want(leases []Lease) {
+func (t *Manager) Want(leases []Lease) {
 	clear(t.want)
 	for _, w := range leases {
 		t.want[w.Instance] = w
@@ -69,11 +73,11 @@ func (t *LeaseManager) Want(leases []Lease) {
 }
 
 // Idle reports whether Step has nothing to do.
-func (t *LeaseManager) Idle() bool { return len(t.want) == 0 && len(t.held) == 0 }
+func (t *Manager) Idle() bool { return len(t.want) == 0 && len(t.held) == 0 }
 
 // Status returns the state of the requested leases, by instance.
-func (t *LeaseManager) Status(now time.Duration) map[string]LeaseStatus {
-	out := make(map[string]LeaseStatus, len(t.held))
+func (t *Manager) Status(now time.Duration) map[string]Status {
+	out := make(map[string]Status, len(t.held))
 	for id, h := range t.held {
 		out[id] = t.leaseStatus(h, now)
 	}
@@ -81,7 +85,7 @@ func (t *LeaseManager) Status(now time.Duration) map[string]LeaseStatus {
 }
 
 // Failed counts the renewals that did not find a majority.
-func (t *LeaseManager) Failed() uint64 {
+func (t *Manager) Failed() uint64 {
 	n := t.pastFailures
 	for _, h := range t.held { // any order: a sum
 		n += h.holder.Failed()
@@ -89,20 +93,20 @@ func (t *LeaseManager) Failed() uint64 {
 	return n
 }
 
-func (t *LeaseManager) leaseStatus(h *heldLease, now time.Duration) LeaseStatus {
+func (t *Manager) leaseStatus(h *heldLease, now time.Duration) Status {
 	why := h.holder.Explain(now, t.Show)
-	return LeaseStatus{Held: why == "", Outdated: why != "" && h.holder.Outdated(), Reason: why}
+	return Status{Held: why == "", Outdated: why != "" && h.holder.Outdated(), Reason: why}
 }
 
 // Step starts and ends leases as wanted, and returns the requests and extensions that are due. vms
 // are the VMs of this host by ID, and nonce returns a random number. Call Step four times a second,
 // and after each Want.
-func (t *LeaseManager) Step(now time.Duration, vms map[string]FencedVM, nonce func() uint64) LeaseStep {
-	var out LeaseStep
-	for _, id := range sortedKeys(t.want) {
+func (t *Manager) Step(now time.Duration, vms map[string]VM, nonce func() uint64) Step {
+	var out Step
+	for _, id := range slices.Sorted(maps.Keys(t.want)) {
 		out.Changed = t.startLease(t.want[id], vms, nonce) || out.Changed
 	}
-	for _, id := range sortedKeys(t.held) {
+	for _, id := range slices.Sorted(maps.Keys(t.held)) {
 		h := t.held[id]
 		vm, exists := vms[h.vm]
 		if _, wanted := t.want[id]; !wanted && h.canEnd(vm, exists) {
@@ -115,7 +119,7 @@ func (t *LeaseManager) Step(now time.Duration, vms map[string]FencedVM, nonce fu
 			continue
 		}
 		out.Asks = append(out.Asks, h.holder.Tick(now)...)
-		if until := h.holder.Until(); h.extending == 0 && exists && vm.Fenced && vm.HeldUntil < until {
+		if until := h.holder.Until(); h.extending == 0 && exists && vm.IsLeased && vm.HeldUntil < until {
 			h.extending++
 			out.Tell = append(out.Tell, Extension{Instance: id, VM: h.vm, Until: until})
 		}
@@ -128,8 +132,8 @@ func (t *LeaseManager) Step(now time.Duration, vms map[string]FencedVM, nonce fu
 
 // startLease starts to request a lease, or starts again if its voters or term changed. It reports
 // whether it did.
-func (t *LeaseManager) startLease(w Lease, vms map[string]FencedVM, nonce func() uint64) bool {
-	id, set := VMID(w.Instance, w.Slot), lease.SetOf(w.Term, w.Voters)
+func (t *Manager) startLease(w Lease, vms map[string]VM, nonce func() uint64) bool {
+	id, set := appspec.VMID(w.Instance, w.Slot), lease.SetOf(w.Term, w.Voters)
 	until, extending := vms[id].HeldUntil, 0
 	if h := t.held[w.Instance]; h != nil {
 		if h.holder.Set() == set {
@@ -145,13 +149,13 @@ func (t *LeaseManager) startLease(w Lease, vms map[string]FencedVM, nonce func()
 
 // canEnd reports whether an unwanted lease can end: its VM is certain not to run, and no extension
 // is on its way to the shim.
-func (h *heldLease) canEnd(vm FencedVM, exists bool) bool {
+func (h *heldLease) canEnd(vm VM, exists bool) bool {
 	return h.extending == 0 && (!exists || vm.Stopped || vm.Lost)
 }
 
 // Answer processes a voter's answer to a request. news is true if the lease was extended; call Step
 // then.
-func (t *LeaseManager) Answer(now time.Duration, to lease.Ask, a lease.Answer) (asks []lease.Ask, news bool) {
+func (t *Manager) Answer(now time.Duration, to lease.Ask, a lease.Answer) (asks []lease.Ask, news bool) {
 	h := t.held[to.Instance]
 	if h == nil || to.Release || h.holder.Set() != to.Set {
 		return nil, false
@@ -162,8 +166,26 @@ func (t *LeaseManager) Answer(now time.Duration, to lease.Ask, a lease.Answer) (
 }
 
 // Told records that an Extension has reached the VM's shim, or has failed to.
-func (t *LeaseManager) Told(e Extension) {
+func (t *Manager) Told(e Extension) {
 	if h := t.held[e.Instance]; h != nil {
 		h.extending = max(h.extending-1, 0)
 	}
+}
+
+// Lease is the right to run the one active replica of a leased instance. A majority of the
+// instance's voters grants it.
+type Lease struct {
+	Instance string
+	Slot     int
+	Term     uint64
+	Voters   []stmt.Key
+}
+
+// Status is the state of a lease that this node has requested.
+type Status struct {
+	Held   bool
+	Reason string // why it is not held
+	// Outdated is true if voters refuse the lease because they know a later claim on the slot,
+	// although no node holds the lease under that claim.
+	Outdated bool
 }
