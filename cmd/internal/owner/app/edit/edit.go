@@ -12,8 +12,6 @@ import (
 	"fmt"
 	"time"
 
-	"github.com/ipfs/go-cid"
-
 	"github.com/formthefog/formation/cmd/internal/owner/app/variables"
 	"github.com/formthefog/formation/cmd/internal/owner/conn/client"
 	"github.com/formthefog/formation/cmd/internal/owner/conn/grant"
@@ -27,7 +25,6 @@ import (
 	"github.com/formthefog/formation/crdt/seal"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/crdt/variable"
-	"github.com/formthefog/formation/store"
 )
 
 // Edit is what a verb does to an instance. The verb says which release it builds on, and Sign works out what that
@@ -120,19 +117,6 @@ func RefuseExpired(i api.Instance) error {
 	}
 	return usererr.Errorf(api.ExitFailed, "the lifetime of %s has ended; nothing was changed", i.Name).
 		Hint("to run it for another hour: {form update %s --lifetime 1h}", cmp.Or(i.RunsIn, i.Name)).Hint("or without a limit: --lifetime off")
-}
-
-// CheckNext refuses an edit whose release SignNext could not build on. It changes nothing.
-func CheckNext(ctx context.Context, c *client.Client, i api.Instance, e Edit) error {
-	st, err := LoadState(ctx, c, i)
-	if err == nil && e.endsLatest(st) {
-		err = CheckGiveUp(ctx, c, st, e)
-	}
-	return err
-}
-
-func (e Edit) endsLatest(st *State) bool {
-	return e.GivesUp && (st.Serving.Undone || e.isConfirmed && st.Serving.IsFallback)
 }
 
 // Sign signs the spec, the secrets and the record that follow from an edit, and submits them in one request. If
@@ -298,79 +282,6 @@ func (st *State) listReplacedSecrets(e Edit) (replaced []appspec.FormerSecret) {
 		replaced = append(replaced, former)
 	}
 	return replaced
-}
-
-// CheckGiveUp fails if the release that serves cannot become the instance's own.
-func CheckGiveUp(ctx context.Context, c *client.Client, st *State, e Edit) error {
-	if err := RequireTrustedServing(st); err != nil && !e.isConfirmed {
-		return err
-	}
-	if err := LoadHistory(ctx, c, st); err != nil {
-		return err
-	}
-	return CheckReturningSecrets(c, st, st.FormerSecrets)
-}
-
-// CheckReturningSecrets fails unless the caller can give an instance these secrets.
-func CheckReturningSecrets(c *client.Client, st *State, secrets []crdt.Secret) error {
-	if len(release.ChangedSecrets(st.Secrets, secrets)) == 0 {
-		return nil
-	}
-	return cmp.Or(c.RequireOwnersKey("return to earlier secrets"), newServing(st.Spec, secrets).RequireSecrets())
-}
-
-// RequireTrustedServing stops an edit that relies on a node's word that a confidential release is undone. Only the
-// owner may decide that, because a host can lie about it.
-func RequireTrustedServing(st *State) error {
-	if !st.Serving.Undone || !st.Spec.IsConfidential() {
-		return nil
-	}
-	return usererr.Errorf(api.ExitFailed, "a node reports that the last release of %s is undone; nothing was changed", st.Spec.Name).
-		Hint("to go on with the previous release, first run: {form disk rollback %s}", st.Spec.Name)
-}
-
-// buildOnServing returns an edit that first makes the release that serves the instance's own. That alone leaves its
-// replicas running.
-func buildOnServing(ctx context.Context, c *client.Client, st *State, e Edit) (Edit, error) {
-	if err := CheckGiveUp(ctx, c, st, e); err != nil {
-		return e, err
-	}
-	previous, change := st.Serving.Spec, e.Change
-	var root *store.Root
-	err := c.WithStore(ctx, func(s *store.Store) (err error) {
-		root, err = c.ReadPackRoot(ctx, s, previous.Pack)
-		return err
-	})
-	if err != nil {
-		return e, err
-	}
-	if previous.IsConfidential() {
-		v, err := c.OwnerView(ctx, previous.Owner)
-		if err != nil {
-			return e, err
-		}
-		_, hasOwnSecrets := v.ReleaseSecrets(&previous)
-		e.Restarts = e.Restarts || !hasOwnSecrets
-	}
-	e.ReturnsSecrets = func() []crdt.Secret { return st.FormerSecrets }
-	domains, err := ReviveFormerDomains(ctx, c, st.Spec, st.Author.Instances())
-	if err != nil {
-		return e, err
-	}
-	e.Change = func(s *appspec.Spec) {
-		*s, _ = s.Previous()
-		s.Domains = domains
-		KeepServiceName(s, st.Spec)
-		s.Generation = st.Spec.Generation
-		if root != nil {
-			SetSpecPack(s, cid.MustParse(previous.Pack), root) // for its labels
-		}
-		s.VCPU, s.MemoryBytes, s.DiskBytes, s.Expose = previous.VCPU, previous.MemoryBytes, previous.DiskBytes, previous.Expose
-		if change != nil {
-			change(s)
-		}
-	}
-	return e, nil
 }
 
 // signEditedSecrets signs the secrets of an edit, and those that the fallback of a confidential instance needs.

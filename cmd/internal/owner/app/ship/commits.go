@@ -46,7 +46,7 @@ func parentOf(ctx context.Context, c *client.Client, s *store.Store, commit *sto
 func (pl *planner) checkCommits(ctx context.Context) error {
 	p := pl.plan
 	inUse := pl.serving.ReplacedBy(p.Before, p.Pack.String())
-	if p.IsNew() || inUse.Pack == p.Pack.String() || pl.request.Swap != nil {
+	if p.IsNew() || inUse.Pack == p.Pack.String() || pl.request.swap != nil {
 		return nil
 	}
 	present := pl.c.FindRoot(ctx, pl.store, inUse.Pack)
@@ -67,7 +67,7 @@ func (pl *planner) checkCommits(ctx context.Context) error {
 // a pack of the instance's history: another commit, or the pack below them.
 func (r Request) givesUpCommits(present, next *store.Root) bool {
 	isNamed := r.Draft.Root == nil && r.BuildsOn == nil
-	return r.DropCommits || r.NewDisk || r.IsRollback || isNamed && (next.Parent != nil || hasLayersOf(present, next))
+	return r.DropCommits || r.NewDisk || r.isRollback() || isNamed && (next.Parent != nil || hasLayersOf(present, next))
 }
 
 // describeLostCommits names the commits of an instance's present pack, which may be nil, that the next one lacks. It

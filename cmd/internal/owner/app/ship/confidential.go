@@ -52,10 +52,10 @@ func planGrant(ctx context.Context, c *client.Client, p *Plan, owner stmt.Key, n
 	if !isConfidential {
 		return nil, RefuseGrantOptions(name, r.Grant)
 	}
-	if r.Spec != nil && r.Spec.Grant == nil {
+	if r.spec != nil && r.spec.Grant == nil {
 		return nil, usererr.Errorf(api.ExitUsage, "the pack of %s is confidential, but its data comes from no confidential instance; nothing was changed", name)
 	}
-	return ChangeGrant(name, cmp.Or(cmp.Or(r.Spec, &p.Before).Grant, r.Conditions, custody.NewGrant(time.Now().Unix(), false)), r.Grant)
+	return ChangeGrant(name, cmp.Or(cmp.Or(r.spec, &p.Before).Grant, r.Conditions, custody.NewGrant(time.Now().Unix(), false)), r.Grant)
 }
 
 // refuseFormerlyConfidential fails if this machine has known a confidential instance of this name or compose project,
@@ -81,8 +81,8 @@ func refuseFormerlyConfidential(c *client.Client, owner stmt.Key, name, project 
 // setGrant writes a grant into the spec of a ship, with the disks that the ship gives up or brings back.
 func (p *Plan) setGrant(s *appspec.Spec, g *appspec.Grant) {
 	s.Grant = g
-	if p.request.Order != nil {
-		p.request.Order(s)
+	if p.request.order != nil {
+		p.request.order(s)
 	}
 	grant.AllowEmpty(s, p.leftSlots...)
 	grant.Follow(p.Before, s)

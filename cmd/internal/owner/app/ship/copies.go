@@ -76,11 +76,11 @@ func planCopies(ctx context.Context, c *client.Client, s *store.Store, p *Plan, 
 	switch {
 	case r.Replicate.Mode != "":
 		wanted = withCountOf(r.Replicate, cmp.Or(copiesOf(next), written))
-	case r.Spec != nil:
-		wanted = cmp.Or(copiesOf(*r.Spec), written, defaultCopies(p.Root, next))
-	case written.Mode == "" && has.Mode == "" && (p.IsNew() || r.Swap == nil && !r.IsRollback && beginsToStore(ctx, c, s, p)):
+	case r.spec != nil:
+		wanted = cmp.Or(copiesOf(*r.spec), written, defaultCopies(p.Root, next))
+	case written.Mode == "" && has.Mode == "" && (p.IsNew() || !r.continuesHistory() && beginsToStore(ctx, c, s, p)):
 		wanted = defaultCopies(p.Root, next)
-	case r.Swap != nil || r.IsRollback || written.Mode == "" || written == has:
+	case r.continuesHistory() || written.Mode == "" || written == has:
 		return has, nil
 	case has.Mode != "" && !changesInstruction(ctx, c, s, p):
 		progress.Note(ctx, client.KindCopies, "%s keeps --replicate %s, although its pack has REPLICATE %s\nhint: to follow the pack: {form update %[1]s --replicate %[4]s}",

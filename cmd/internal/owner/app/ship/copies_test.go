@@ -59,15 +59,15 @@ func TestTheLastChoiceOfCopiesStays(t *testing.T) {
 	must(t, ship.Update(t.Context(), c, n.Instance(c, spec.ID), ship.Settings{Replicate: clienttest.Replication(t, "sync copies=2")}))
 	other := clienttest.PutDatabase(t, c, "other", "off")
 	for name, r := range map[string]ship.Request{
-		"a rollback": {Pack: other, IsRollback: true},
-		"a commit":   {Pack: other, Swap: &ship.Swap{From: spec.Pack}},
+		"a rollback": {Pack: other, Intent: ship.ForRollback(nil)},
+		"a commit":   {Pack: other, Intent: ship.ForCommit(spec.Pack)},
 	} {
 		expectCopies(t, name, shiptest.Plan(t, c, r).After, "sync copies=2")
 	}
 	spec = n.Instances()[0]
 	saved := backup.Describe(spec, 0).Settings
 	restored := appspec.Spec{Policy: appspec.Policy{Name: "restored", Replicate: saved.Replicate, Copies: saved.Copies}}
-	expectCopies(t, "a restore", shiptest.Plan(t, c, ship.Request{Pack: other, Spec: &restored}).After, "sync copies=2")
+	expectCopies(t, "a restore", shiptest.Plan(t, c, ship.Request{Pack: other, Intent: ship.ForRestore(&restored)}).After, "sync copies=2")
 }
 
 func TestANewInstanceThatMayStoreDataGetsCopies(t *testing.T) {
@@ -89,8 +89,8 @@ func TestANewInstanceThatMayStoreDataGetsCopies(t *testing.T) {
 		"several replicas":         {ship.Request{Pack: clienttest.PutPack(t, c, "web"), Settings: ship.Settings{Replicas: 2}}, ""},
 		"a volume in each replica": {ship.Request{Pack: db, Settings: ship.Settings{Replicas: 2}}, "sync"},
 		"an existing instance":     {ship.Request{Pack: db, Name: "existing"}, "off"},
-		"an older backup":          {ship.Request{Pack: db, Spec: &appspec.Spec{Policy: appspec.Policy{Name: "restored"}}}, "sync"},
-		"a backup with off":        {ship.Request{Pack: db, Spec: &appspec.Spec{Policy: appspec.Policy{Name: "restored", Replicate: "off"}}}, "off"},
+		"an older backup":          {ship.Request{Pack: db, Intent: ship.ForRestore(&appspec.Spec{Policy: appspec.Policy{Name: "restored"}})}, "sync"},
+		"a backup with off":        {ship.Request{Pack: db, Intent: ship.ForRestore(&appspec.Spec{Policy: appspec.Policy{Name: "restored", Replicate: "off"}})}, "off"},
 	} {
 		expectCopies(t, name, shiptest.Plan(t, c, one.r).After, one.want)
 	}

@@ -89,7 +89,7 @@ func chooseDisk(ctx context.Context, c *client.Client, s *store.Store, old appsp
 		}
 		if before != nil {
 			oldVolumes = before.Run.VolumeBytes()
-			isLowered = root.Run.DiskBytes < before.Run.DiskBytes && !o.IsRollback && o.Swap == nil
+			isLowered = root.Run.DiskBytes < before.Run.DiskBytes && !o.continuesHistory()
 			warnLostSettings(ctx, old.Name, before, root, o)
 			had, gets := PathsOf(before.Run.Volumes), PathsOf(root.Run.Volumes)
 			if !before.Run.IsEphemeral() {

@@ -23,7 +23,7 @@ const KindFence progress.Kind = "fence"
 func (pl *planner) planFence(ctx context.Context) error {
 	p, r, now := pl.plan, pl.request, time.Now().Unix()
 	f, written, earlier := pl.base.Fence, p.Root.Run.Fence, fence.Written{}
-	readsFile := r.Spec == nil && r.Swap == nil && !r.IsRollback && !r.InPlace
+	readsFile := r.isShip() && !r.InPlace
 	var edited fence.Written // a pack that is named by its CID may be an earlier one, so it replaces no list
 	if readsFile {
 		if r.Draft.Root != nil || !r.Draft.ID.Defined() {

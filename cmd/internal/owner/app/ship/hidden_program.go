@@ -62,7 +62,7 @@ func isWithin(name, folder string) bool {
 // volume with which that would happen later.
 func (pl *planner) checkHiddenProgram(ctx context.Context) error {
 	p, r := pl.plan, pl.request
-	if r.Swap != nil || r.Spec != nil || p.Pack.String() == pl.inUse.Pack {
+	if r.swap != nil || r.spec != nil || p.Pack.String() == pl.inUse.Pack {
 		return nil
 	}
 	for _, service := range listServiceNames(p.Root) {

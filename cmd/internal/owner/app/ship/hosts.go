@@ -37,7 +37,7 @@ func ChooseHosts(ctx context.Context, c *client.Client, on client.Hosts, base ap
 // planHosts checks the hosts of next, the spec after a ship, and returns its Leaving.
 func planHosts(ctx context.Context, c *client.Client, p *Plan, next appspec.Spec, now api.Instance) (leaving []stmt.Key, err error) {
 	r := p.request
-	if r.Swap == nil && !r.IsRollback {
+	if !r.continuesHistory() {
 		newSecrets := edit.CountSecrets(r.Secrets) > 0 || p.IsNew() && len(next.HeldFor) > 0
 		what := hosting.PrivateData(newSecrets || len(p.had) > 0, appinfo.SpecHasVolumes(next))
 		if err := hosting.CheckExposure(ctx, c, next, what, newSecrets || appinfo.SpecHasVolumes(next) && !appinfo.SpecHasVolumes(p.Before), advice.Plain("run the command with")); err != nil {

@@ -89,7 +89,7 @@ func inheritProtection(ctx context.Context, c *client.Client, p *Plan, au *crdt.
 	}
 	h.sources = append(missed, h.sources...)
 	// A fence is about the app's code, so it does not follow a domain.
-	if p.predecessors = lists.Filter(h.sources, func(s Source) bool { return s.address == "" && !s.SkipFence }); p.request.Spec != nil {
+	if p.predecessors = lists.Filter(h.sources, func(s Source) bool { return s.address == "" && !s.SkipFence }); p.request.spec != nil {
 		return nil
 	}
 	for _, step := range []func(context.Context) error{h.keepConfidential, h.keepHosts, h.keepPassword, h.keepSecrets} {

@@ -25,7 +25,7 @@ func (r Request) chooseJobs(s *appspec.Spec, root *store.Root) map[string]appspe
 	if len(r.Overrides) > 0 && r.Pack.Defined() && r.Pack.String() == s.Pack {
 		return s.Jobs
 	}
-	if previous, ok := s.Previous(); ok && r.IsRollback && previous.Pack == r.Pack.String() {
+	if previous, ok := s.Previous(); ok && r.isRollback() && previous.Pack == r.Pack.String() {
 		return previous.Jobs
 	}
 	return jobspec.WithPack(s.Jobs, &root.Run)

@@ -17,7 +17,6 @@ import (
 	"github.com/formthefog/formation/cmd/internal/protocol/appinfo"
 	"github.com/formthefog/formation/cmd/internal/protocol/text/progress"
 	"github.com/formthefog/formation/cmd/internal/protocol/text/usererr"
-	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/store"
 )
@@ -71,15 +70,15 @@ func upgradeKernel(ctx context.Context, c *client.Client, i api.Instance) (done 
 		if err != nil || !next.Defined() {
 			return err
 		}
-		if err := edit.SignNext(ctx, c, i, edit.Edit{Verb: edit.VerbRollback, GivesUp: true}); err != nil {
-			return err
-		}
-		spec, err := c.VerifiedSpec(ctx, i.ID)
+		st, err := edit.LoadState(ctx, c, i)
 		if err != nil {
 			return err
 		}
-		swap := &Swap{From: present.String(), Disk: appspec.Incarnation(&spec, spec.Pack), verb: edit.VerbUpgrade}
-		shipped, err := Run(ctx, c, Request{Pack: next, Instance: i.ID, KeepDisk: true, InPlace: true, Swap: swap})
+		serving := st.Serving.OrLatest(st.Spec)
+		if serving.Pack != present.String() {
+			return await.ErrOvertaken
+		}
+		shipped, err := Run(ctx, c, Request{Intent: forUpgrade(serving), Pack: next, Instance: i.ID, KeepDisk: true, InPlace: true})
 		done.Plan = shipped.Plan
 		return err
 	})

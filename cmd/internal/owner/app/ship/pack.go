@@ -84,14 +84,14 @@ func choosePack(ctx context.Context, c *client.Client, s *store.Store, p *Plan) 
 	if au, err = c.LoadAuthorFor(ctx); err != nil {
 		return nil, "", err
 	}
-	name = cmp.Or(r.Name, r.folder.name, cmp.Or(r.Spec, &appspec.Spec{}).Name, d.Root.Name)
+	name = cmp.Or(r.Name, r.folder.name, cmp.Or(r.spec, &appspec.Spec{}).Name, d.Root.Name)
 	if p.Before, err = findUpdateTarget(au.Instances(), r.Instance, name); err != nil {
 		return nil, "", err
 	}
-	if !p.IsNew() && (r.New || r.Spec != nil) {
+	if !p.IsNew() && (r.New || r.spec != nil) {
 		return nil, "", usererr.Errorf(api.ExitFailed, "%s was not created: %w", name, edit.ErrNameTaken).Hint("choose another name with --name")
 	}
-	if r.Spec == nil && !r.IsRollback && d.Root.Run.Project == "" { // form up may move a service out of its VM
+	if r.spec == nil && !r.isRollback() && d.Root.Run.Project == "" { // form up may move a service out of its VM
 		if err := refuseServiceName(au.Instances(), cmp.Or(p.Before.Name, name)); err != nil {
 			return nil, "", err
 		}

@@ -31,7 +31,7 @@ func planSitePassword(ctx context.Context, c *client.Client, p *Plan, au *crdt.A
 	r := &p.request
 	at := slices.IndexFunc(r.Secrets, func(s edit.Secret) bool { return s.Name == sitepass.SecretName })
 	switch {
-	case at < 0 && (r.Spec == nil || !slices.Contains(r.Spec.HeldFor, sitepass.SecretName)):
+	case at < 0 && (r.spec == nil || !slices.Contains(r.spec.HeldFor, sitepass.SecretName)):
 		return false, nil
 	case isConfidential:
 		return false, secrets.ConfidentialPasswordError(name)
@@ -62,7 +62,7 @@ func planSitePassword(ctx context.Context, c *client.Client, p *Plan, au *crdt.A
 
 // warnProtectedPorts names a further public port that a ship puts behind the password. It may not speak HTTP.
 func warnProtectedPorts(ctx context.Context, p *Plan, next *appspec.Spec) {
-	if next.Labels[sitepass.Label] == "" || p.request.Spec != nil { // a restore keeps what the owner has chosen
+	if next.Labels[sitepass.Label] == "" || p.request.spec != nil { // a restore keeps what the owner has chosen
 		return
 	}
 	site, _ := reach.SitePort(next)

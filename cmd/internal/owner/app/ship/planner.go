@@ -79,13 +79,16 @@ func (pl *planner) fillPlan(ctx context.Context) error {
 func (pl *planner) findTarget(ctx context.Context) (err error) {
 	p := pl.plan
 	pl.author, pl.name, err = planPack(ctx, pl.c, pl.store, p)
+	if err == nil && p.request.givesUp {
+		err = pl.buildOnServing(ctx)
+	}
 	if err == nil {
 		err = inheritProtection(ctx, pl.c, p, pl.author, pl.name)
 	}
 	if err != nil {
 		return err
 	}
-	pl.request, pl.base = p.request, *cmp.Or(p.request.Spec, &p.Before)
+	pl.request, pl.base = p.request, *cmp.Or(p.request.spec, &p.Before)
 	if pl.grant, err = planGrant(ctx, pl.c, p, pl.author.Owner(), pl.name); err != nil {
 		return err
 	}
@@ -94,10 +97,22 @@ func (pl *planner) findTarget(ctx context.Context) (err error) {
 	return nil
 }
 
+// buildOnServing lets the other steps see the instance as if its owner had given up an undone release.
+func (pl *planner) buildOnServing(ctx context.Context) error {
+	p := pl.plan
+	st, err := edit.ReadState(ctx, pl.c, pl.author, api.Instance{ID: p.Before.ID})
+	if err != nil || !st.Serving.Undone {
+		return err
+	}
+	p.endsUndone = true
+	p.Before, err = edit.PreviewGiveUp(ctx, pl.c, st)
+	return err
+}
+
 // refuseOvertaken fails if the request builds on a release that the instance no longer has.
 func (pl *planner) refuseOvertaken(context.Context) error {
 	p, r := pl.plan, pl.request
-	if r.Swap != nil && p.Before.Pack != r.Swap.From {
+	if r.swap != nil && p.Before.Pack != r.swap.from {
 		return await.ErrOvertaken
 	}
 	if on := r.BuildsOn; on != nil && (on.Pack != p.Before.Pack || on.Restart != p.Before.Restart) { // new variables raise Restart
@@ -110,7 +125,7 @@ func (pl *planner) refuseOvertaken(context.Context) error {
 
 func (pl *planner) chooseSSHKeys(ctx context.Context) error {
 	r := &pl.request
-	r.KeepSSHKeys = r.KeepSSHKeys || r.IsRollback || r.Swap != nil
+	r.KeepSSHKeys = r.KeepSSHKeys || r.continuesHistory()
 	return r.ChooseSSHKeys(ctx, pl.c, pl.base)
 }
 
@@ -164,10 +179,10 @@ func (pl *planner) planPlacement(ctx context.Context) (err error) {
 
 func (pl *planner) noteDisk(ctx context.Context) error {
 	p, r := pl.plan, pl.request
-	if pl.disk.note != nil && r.Swap == nil {
+	if pl.disk.note != nil && r.swap == nil {
 		progress.Note(ctx, client.KindDisk, "%s", pl.disk.note)
 	}
-	if covered := strings.Join(p.CoveredFolders, ", "); covered != "" && r.Swap == nil && p.Root.Run.Project == "" {
+	if covered := strings.Join(p.CoveredFolders, ", "); covered != "" && r.swap == nil && p.Root.Run.Project == "" {
 		progress.Warn(ctx, client.KindSettings, "%s gets a volume at %s, which starts as a copy of that folder; if the folder was a volume before, it shows the data of that time instead\n"+
 			"hint: the present files stay on the disk; to see them again, ship without that volume", pl.name, covered)
 	}
@@ -260,11 +275,11 @@ func (pl *planner) reviewPlan(ctx context.Context) error {
 func (pl *planner) setRelease(s *appspec.Spec) {
 	p, r := pl.plan, pl.request
 	switch {
-	case r.Swap != nil:
+	case r.swap != nil:
 		s.Pack = pl.disk.pack.String()
-		s.NameDisk(cmp.Or(r.Swap.Disk, pl.disk.Name))
+		s.NameDisk(cmp.Or(r.swap.disk, pl.disk.Name))
 		return
-	case r.Spec != nil:
+	case r.spec != nil:
 		*s = pl.base
 		s.Pack = pl.disk.pack.String()
 		r.Settings.Change(s)
@@ -272,7 +287,7 @@ func (pl *planner) setRelease(s *appspec.Spec) {
 		r.release(s, pl.disk.pack, p.Root, !p.IsNew())
 	}
 	pl.hosts.Apply(s)
-	if !p.IsNew() && !r.IsRollback {
+	if !p.IsNew() && !r.isRollback() {
 		r.sealVariables(pl.sealer, s, &p.Before)
 	}
 	if p.IsNew() || r.Renames {
@@ -295,7 +310,7 @@ func (pl *planner) setRelease(s *appspec.Spec) {
 		edit.UpdateHold(s, p.had, edit.WithAllVariables(r.Secrets, r.AllVariables))
 	}
 	s.Voters = pl.voters
-	if r.Spec == nil || r.Spec.Disk == "" {
+	if r.spec == nil || r.spec.Disk == "" {
 		pl.disk.Apply(s)
 	}
 }

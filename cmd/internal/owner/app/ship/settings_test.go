@@ -110,9 +110,11 @@ func TestAShipReplacesOnlyAnEqualAddedJobAndARollbackReturnsIt(t *testing.T) {
 	must(t, CheckJobs(t.Context(), c, before, shipped, api.Instance{}))
 	delete(shipped.Jobs, "removed")
 	for how, goBack := range map[string]func(*appspec.Spec){
-		"by the nodes":     func(s *appspec.Spec) { *s, _ = s.Previous() },
-		"with the disks":   func(s *appspec.Spec) { edit.SetSpecPack(s, first, &store.Root{}) },
-		"with empty disks": func(s *appspec.Spec) { Request{Pack: first, IsRollback: true}.release(s, first, &store.Root{}, true) },
+		"by the nodes":   func(s *appspec.Spec) { *s, _ = s.Previous() },
+		"with the disks": func(s *appspec.Spec) { edit.SetSpecPack(s, first, &store.Root{}) },
+		"with empty disks": func(s *appspec.Spec) {
+			Request{Pack: first, Intent: ForRollback(nil)}.release(s, first, &store.Root{}, true)
+		},
 	} {
 		s := shipped
 		goBack(&s)

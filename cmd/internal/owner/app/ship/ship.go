@@ -37,6 +37,8 @@ import (
 
 // Request says what to run. Only Pack or Draft is required.
 type Request struct {
+	Intent
+
 	Pack  cid.Cid      // in the store, or else in the swarm
 	Draft packer.Draft // used if Pack is undefined
 	// Overrides change the pack's settings. An update also keeps those of earlier ships, unless
@@ -49,15 +51,9 @@ type Request struct {
 	Project  ProjectOrigin // for form up, which has compared it with the instance's
 	Renames  bool          // Instance gets Name, instead of keeping its own
 	New      bool          // fail with edit.ErrNameTaken rather than update an instance
-	// Spec is the complete spec of a new instance, as from a backup. It implies New. The pack's
-	// settings do not change it, but Name, Settings and the pack's CID do. Without a Disk or
-	// Voters, it gets new ones.
-	Spec *appspec.Spec
 	// BuildsOn is the spec from whose release the request has taken files or variables. If the instance
 	// has another release by now, the ship fails with await.ErrOvertaken. It may be nil.
 	BuildsOn *appspec.Spec
-	// Swap changes only an instance's pack and disk.
-	Swap *Swap
 	// Conditions replace the default grant of a new confidential instance. It may be nil.
 	Conditions *appspec.Grant
 	// LeastFence narrows the fence, unless Settings.Fence says otherwise.
@@ -90,29 +86,6 @@ type Request struct {
 	ReadyWithin time.Duration
 	InPlace     bool           // an update keeps the instance's number of replicas
 	Hold        *time.Duration // for Run; nil means await.DefaultHold
-
-	Order      func(*appspec.Spec) // see checkpoints.signOrder; nil: the volumes stay
-	IsRollback bool                // the pack's REPLICATE does not count, and the previous release's jobs return
-}
-
-// verb names the request's release in its record.
-func (r Request) verb() string {
-	switch {
-	case r.IsRollback:
-		return edit.VerbRollback
-	case r.Swap != nil:
-		return cmp.Or(r.Swap.verb, edit.VerbCommit)
-	case r.Spec != nil:
-		return edit.VerbRestore
-	}
-	return edit.VerbShip
-}
-
-// Swap is a ship that fails with await.ErrOvertaken unless the instance still has a certain pack.
-type Swap struct {
-	From string // that pack
-	Disk string // the disk to run with; "" means the one that a ship would choose
-	verb string
 }
 
 // Check finds the mistakes that need neither the pack nor the swarm. NewPlan calls it too.
@@ -138,7 +111,8 @@ func (r Request) Check() error {
 
 // Plan is what a ship would change. Its fields are for reading.
 type Plan struct {
-	Before, After appspec.Spec // Before.ID is "" for a new instance
+	// Before.ID is "" for a new instance. If the plan gives up an undone release, Before has the one that serves.
+	Before, After appspec.Spec
 	Serving       appspec.Spec // Before, or the previous release if the nodes have undone Before
 	Pack          cid.Cid
 	Root          *store.Root
@@ -152,12 +126,13 @@ type Plan struct {
 	// Notices are the notes and warnings that the planning emitted.
 	Notices []progress.Event
 
-	request   Request
-	origin    string // see planOrigin
-	change    func(*appspec.Spec)
-	had       []crdt.Secret
-	leftSlots []int                       // see hosting.FindLeftSlots
-	author    atomic.Pointer[crdt.Author] // with the statements that the plan was made from, until Apply
+	request    Request
+	origin     string // see planOrigin
+	change     func(*appspec.Spec)
+	endsUndone bool // see Intent.givesUp
+	had        []crdt.Secret
+	leftSlots  []int                       // see hosting.FindLeftSlots
+	author     atomic.Pointer[crdt.Author] // with the statements that the plan was made from, until Apply
 
 	predecessors     []Source
 	inheritedBackups appspec.Backups
@@ -329,10 +304,13 @@ func Apply(ctx context.Context, c *client.Client, p *Plan) (_ Result, err error)
 	if err != nil {
 		return Result{}, err
 	}
+	if p.endsUndone && !st.Serving.Undone {
+		return Result{}, p.staleError()
+	}
 	if !p.IsNew() {
 		progress.Note(ctx, client.KindShip, "updating %s (%s)", name, p.Before.ID)
 	}
-	id, isSigned, err := edit.Sign(ctx, c, st, edit.Edit{Verb: r.verb(), Change: p.change, Secrets: r.Secrets, IsPlanned: true})
+	id, isSigned, err := edit.Sign(ctx, c, st, edit.Edit{Verb: r.recordedVerb(), Change: p.change, Secrets: r.Secrets, GivesUp: p.endsUndone, IsPlanned: true})
 	if errors.Is(err, edit.ErrRaced) {
 		return Result{}, p.staleError()
 	} else if err != nil {

@@ -150,7 +150,7 @@ func TestShipCreatesAnInstanceFromItsSpec(t *testing.T) {
 		Settings: appspec.Settings{VCPU: 3},
 		Env:      map[string]string{"A": "1", "B": "2"},
 	}
-	r := ship.Request{Pack: clienttest.PutPack(t, c, "one"), Spec: &spec, Secrets: []edit.Secret{{Name: "KEY", Value: []byte("x")}}, Settings: ship.Settings{Env: client.Edits{Drop: []string{"B"}}}}
+	r := ship.Request{Pack: clienttest.PutPack(t, c, "one"), Intent: ship.ForRestore(&spec), Secrets: []edit.Secret{{Name: "KEY", Value: []byte("x")}}, Settings: ship.Settings{Env: client.Edits{Drop: []string{"B"}}}}
 	id := shiptest.Apply(t, c, r)
 	got := variables.Reveal(c, n.Instances()[0])
 	if got.Name != "db" || got.VCPU != 3 || got.Region != "eu" || got.Pack != r.Pack.String() || !maps.Equal(got.Env, map[string]string{"A": "1"}) ||

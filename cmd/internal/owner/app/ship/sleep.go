@@ -15,7 +15,7 @@ func (pl *planner) planSleep(ctx context.Context) error {
 	switch pl.sleep = pl.base.Sleep; {
 	case r.Sleep != nil:
 		pl.sleep = *r.Sleep
-	case r.Spec != nil || r.Swap != nil || r.IsRollback || r.InPlace:
+	case !r.isShip() || r.InPlace:
 	case p.IsNew():
 		pl.sleep = written
 		if written == 0 && len(p.predecessors) == 1 && p.predecessors[0].Deletion == nil { // a renamed service

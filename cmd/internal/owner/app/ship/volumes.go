@@ -48,7 +48,7 @@ func (pl *planner) checkLeftVolumes(ctx context.Context) error {
 // findAccidents returns those of the left volumes that the owner has not given up.
 func (pl *planner) findAccidents(ctx context.Context, present *store.Root, left []storerun.Volume) (accidents []storerun.Volume, err error) {
 	r, next := pl.request, pl.plan.Root
-	if r.IsRollback || r.Swap != nil {
+	if r.continuesHistory() {
 		return nil, nil
 	}
 	flags, err := packer.RecordedOverrides(present.Run)

@@ -92,9 +92,6 @@ func (f Changes) Report(ctx context.Context) {
 	progress.Note(ctx, client.KindCommit, "changed: %s, %s; deleted: %d", phrase.Count(f.Files, "file"), phrase.Bytes(uint64(f.Bytes)), f.Deleted)
 }
 
-// giveUpUndone ends a release that the nodes have undone, so that a commit builds on the one that serves.
-var giveUpUndone = edit.Edit{Verb: edit.VerbRollback, GivesUp: true}
-
 // Run makes a pack from the changes in a replica, and updates the replicas one at a time. If the
 // pack does not run, the instance returns to its earlier pack. Once the pack is made, Run returns
 // its CID also with an error.
@@ -106,7 +103,7 @@ func Run(ctx context.Context, c *client.Client, r Request) (id cid.Cid, err erro
 	if err := refuseRevealing(c, r); err != nil {
 		return cid.Undef, err
 	}
-	if err = edit.SignNext(ctx, c, i, giveUpUndone); err != nil {
+	if err = edit.CheckNext(ctx, c, i, edit.Edit{GivesUp: true}); err != nil {
 		return cid.Undef, err
 	}
 	i.Pack = appinfo.ServingPack(i)
@@ -139,7 +136,7 @@ func Preview(ctx context.Context, c *client.Client, r Request) (found Changes, e
 	if err := checkCommit(ctx, c, r); err != nil {
 		return found, err
 	}
-	if err := edit.CheckNext(ctx, c, r.Instance, giveUpUndone); err != nil {
+	if err := edit.CheckNext(ctx, c, r.Instance, edit.Edit{GivesUp: true}); err != nil {
 		return found, err
 	}
 	filter, err := newCommitFilter(c, r)
@@ -205,7 +202,7 @@ func checkLayerLimit(i api.Instance, root *store.Root) error {
 // rollOut replaces the instance's pack, parent, with id. If id fails to run, it restores parent.
 func rollOut(ctx context.Context, c *client.Client, asked Request, parent string, id cid.Cid, isEphemeral bool) error {
 	i := asked.Instance
-	r := ship.Request{Pack: id, Instance: i.ID, Swap: &ship.Swap{From: parent}, ReadyWithin: cmp.Or(asked.ReadyWithin, appinfo.ReadyLimit(i))}
+	r := ship.Request{Intent: ship.ForCommit(parent), Pack: id, Instance: i.ID, ReadyWithin: cmp.Or(asked.ReadyWithin, appinfo.ReadyLimit(i))}
 	r.KeepDisk = asked.KeepDisk && !isEphemeral // a guest would empty such a disk in place
 	done, err := ship.Run(ctx, c, r)
 	if err == nil {
@@ -234,7 +231,7 @@ func rollOut(ctx context.Context, c *client.Client, asked Request, parent string
 	}
 	progress.Warn(ctx, client.KindCommit, "the new pack does not run, so %s returns to its previous pack: %v", i.Name, err)
 	// The edited replica has its edits, and may never become ready, so do not wait.
-	r.Pack, r.KeepDisk, r.Swap = cid.MustParse(parent), !isEphemeral, &ship.Swap{From: id.String(), Disk: edited}
+	r.Intent, r.Pack, r.KeepDisk = ship.ForFailedCommit(id.String(), edited), cid.MustParse(parent), !isEphemeral
 	_, back := ship.Run(ctx, c, r)
 	if back == nil {
 		back = await.WarnShortage(ctx, c, i.ID)
@@ -268,10 +265,11 @@ func replicaPack(ctx context.Context, c *client.Client, i api.Instance, h client
 // the read failed, a change of the instance's pack counts as its cause.
 func checkNotReplaced(ctx context.Context, c *client.Client, i api.Instance, h client.Ref, parent string, read bool) error {
 	now, err := c.API().Instance(ctx, i.ID)
+	pack := appinfo.ServingPack(now)
 	if err == nil && read {
-		now.Pack, err = replicaPack(ctx, c, i, h)
+		pack, err = replicaPack(ctx, c, i, h)
 	}
-	if err != nil || now.Pack == parent {
+	if err != nil || pack == parent {
 		return err
 	}
 	return usererr.Errorf(api.ExitFailed, "another commit or release is replacing %s; nothing was committed", h.Text).

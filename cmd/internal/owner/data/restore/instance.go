@@ -56,8 +56,8 @@ func (j *restoreJob) prepareInstance(ctx context.Context) error {
 	return j.createInstance(ctx, mark)
 }
 
-// makeShipRequest returns the ship that creates a plan's instance.
-func (p *Plan) makeShipRequest(ctx context.Context, c *client.Client, s *store.Store) (r ship.Request, err error) {
+// makeShipRequest returns the ship that creates a plan's instance. finish completes its spec, unless it is nil.
+func (p *Plan) makeShipRequest(ctx context.Context, c *client.Client, s *store.Store, finish func(*appspec.Spec)) (r ship.Request, err error) {
 	saved, to := p.savedSpec(), p.target
 	spec := release.WithoutOrders(saved)
 	spec.Name, spec.Phase, spec.Replicas, spec.HeldFor, spec.Grant = p.Name, appspec.PhaseRunning, saved.Replicas, p.HeldFor, p.grant
@@ -70,7 +70,7 @@ func (p *Plan) makeShipRequest(ctx context.Context, c *client.Client, s *store.S
 	}
 	// The ship and adoptPolicy check these against the present swarm.
 	spec.Disk, spec.Voters, spec.Domains, spec.Jobs, spec.Backups = "", nil, nil, nil, appspec.Backups{}
-	r = ship.Request{Spec: &spec, Secrets: p.secrets, Domains: owndomain.ForRestore(ctx, saved.Domains, saved.Name, p.Name), Settings: ship.Settings{
+	r = ship.Request{Intent: ship.ForRestore(&spec), Secrets: p.secrets, Domains: owndomain.ForRestore(ctx, saved.Domains, saved.Name, p.Name), Settings: ship.Settings{
 		Env: to.Env, Labels: to.Labels, Region: to.Region, SSHKeys: saved.SSHKeys, Replicate: to.Replicate, On: to.On, Fence: to.Fence, Reach: to.Reach,
 		Voters: hosting.Voters{Count: cmp.Or(p.Source.Settings, &backup.Settings{}).Voters},
 	}}
@@ -91,6 +91,9 @@ func (p *Plan) makeShipRequest(ctx context.Context, c *client.Client, s *store.S
 	if p.Source.DiskBytes > 0 && to.Scope != checkpoints.ScopeVolumes { // it may have outgrown its pack
 		spec.DiskBytes = max(spec.DiskBytes, p.Source.DiskBytes+root.Run.VolumeBytes())
 	}
+	if finish != nil {
+		finish(&spec)
+	}
 	return r, nil
 }
 
@@ -101,7 +104,7 @@ func (p *Plan) CheckNewInstance(ctx context.Context, c *client.Client) error {
 	}
 	ctx = progress.WithObserver(ctx, nil) // the restore tells the same
 	return c.WithStore(ctx, func(s *store.Store) error {
-		r, err := p.makeShipRequest(ctx, c, s)
+		r, err := p.makeShipRequest(ctx, c, s, nil)
 		if err == nil {
 			_, err = ship.NewPlan(ctx, c, r)
 		}
@@ -113,16 +116,18 @@ func (p *Plan) CheckNewInstance(ctx context.Context, c *client.Client) error {
 func (j *restoreJob) createInstance(ctx context.Context, mark func(*appspec.Spec)) error {
 	p := j.plan
 	return j.WithStore(ctx, func(s *store.Store) error {
-		r, err := p.makeShipRequest(ctx, j.Client, s)
+		r, err := p.makeShipRequest(ctx, j.Client, s, func(spec *appspec.Spec) {
+			mark(spec)
+			if len(spec.Restores) == 0 {
+				return
+			}
+			j.pinReplicas(spec)
+			if p.deleted == nil || !p.Source.NoVolumes { // otherwise the others have written nothing
+				holdOtherReplicas(spec)
+			}
+		})
 		if err != nil {
 			return err
-		}
-		mark(r.Spec)
-		if len(r.Spec.Restores) > 0 {
-			j.pinReplicas(r.Spec)
-			if p.deleted == nil || !p.Source.NoVolumes { // otherwise the others have written nothing
-				holdOtherReplicas(r.Spec)
-			}
 		}
 		shipped, err := ship.Run(ctx, j.Client, r)
 		if errors.Is(err, edit.ErrNameTaken) {

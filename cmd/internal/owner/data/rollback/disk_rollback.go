@@ -254,10 +254,7 @@ func shipEarlierPack(ctx context.Context, c *client.Client, i api.Instance, step
 	if err != nil {
 		return Reverted{}, fmt.Errorf("pack %s: %w", step.Pack, err)
 	}
-	if err := edit.SignNext(ctx, c, i, edit.Edit{Verb: edit.VerbRollback, GivesUp: true}); err != nil {
-		return Reverted{}, err
-	}
-	r := ship.Request{Pack: id, Instance: i.ID, NewDisk: step.Disks == DisksEmpty, KeepDisk: step.Disks == DisksStay, IsRollback: true, Order: order}
+	r := ship.Request{Intent: ship.ForRollback(order), Pack: id, Instance: i.ID, NewDisk: step.Disks == DisksEmpty, KeepDisk: step.Disks == DisksStay}
 	var shipped ship.Result
 	err = c.WithStore(ctx, func(s *store.Store) (err error) {
 		if root := c.FindRoot(ctx, s, step.Pack); root != nil {

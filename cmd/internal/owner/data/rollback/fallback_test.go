@@ -1,6 +1,7 @@
 package rollback
 
 import (
+	"errors"
 	"slices"
 	"strings"
 	"testing"
@@ -218,15 +219,37 @@ func TestRollbackWithoutTheFormerSecretsIsRefusedUntilTheyAreSet(t *testing.T) {
 
 func TestCommitAfterAnUndoBuildsOnTheReleaseThatServes(t *testing.T) {
 	r := shiptest.NewReleases(t)
-	r.ShipBroken()
-	if got := appinfo.ServingPack(r.Instance()); got != r.First.Pack {
+	r.Ship("first try", ship.Request{Settings: ship.Settings{Env: client.Edits{Set: map[string]string{"A": "1"}}}})
+	broken, i := r.ShipBroken(), r.Instance()
+	if got := appinfo.ServingPack(i); got != r.First.Pack {
 		t.Errorf("the history starts at %s", got)
 	}
-	must(t, edit.SignNext(t.Context(), r.Client, r.Instance(), edit.Edit{GivesUp: true}))
-	i := r.Instance()
-	shiptest.Apply(t, r.Client, ship.Request{Pack: clienttest.PutPack(t, r.Client, "commit"), Instance: i.ID, Swap: &ship.Swap{From: i.Pack}})
+	commit := clienttest.PutPack(t, r.Client, "commit")
+	p := shiptest.Plan(t, r.Client, ship.Request{Intent: ship.ForCommit(r.First.Pack), Pack: commit, Instance: i.ID})
+	if r.Spec().Generation != broken.Generation {
+		t.Errorf("the plan has signed something: %+v", r.Spec())
+	}
+	_, err := ship.Apply(t.Context(), r.Client, p)
+	must(t, err)
+	now := r.Spec()
+	if now.Generation != broken.Generation+1 || now.Pack != commit.String() || len(now.Env) != len(r.First.Env) {
+		t.Errorf("want the commit without the variables of the undone release, by one signature; got %+v", now)
+	}
+	if previous, has := now.Previous(); !has || previous.ReleaseID() != r.First.ReleaseID() || len(now.Fallback.Secrets) > 0 {
+		t.Errorf("the fallback is not the release that serves: %+v", now.Fallback)
+	}
 	if r.PasswordOf(i.ID) != "old" {
 		t.Errorf("the commit has the password %q", r.PasswordOf(i.ID))
+	}
+}
+
+func TestACommitIsStaleOnceTheUndoneReleaseServes(t *testing.T) {
+	r := shiptest.NewReleases(t)
+	broken := r.ShipBroken()
+	p := shiptest.Plan(t, r.Client, ship.Request{Intent: ship.ForCommit(r.First.Pack), Pack: clienttest.PutPack(t, r.Client, "commit"), Instance: broken.ID})
+	r.BecomeReady()
+	if _, err := ship.Apply(t.Context(), r.Client, p); !errors.Is(err, edit.ErrStalePlan) || r.Spec().Generation != broken.Generation {
+		t.Errorf("got %v, and the spec %+v", err, r.Spec())
 	}
 }
 
