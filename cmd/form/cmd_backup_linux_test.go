@@ -13,6 +13,7 @@ import (
 
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/fogvm/vmhost"
+	"github.com/formthefog/formation/fogvm/vmhost/vmspec"
 	settings "github.com/formthefog/formation/store/run"
 )
 
@@ -29,9 +30,9 @@ func TestReleasedVersionsVolumes(t *testing.T) {
 	dir := filepath.Join(writtenBy(t, "60d1d64"), "vms")
 	m, err := vmhost.New(vmhost.Config{Dir: dir, Driver: vmhost.DriverFake, Logger: slog.New(slog.DiscardHandler)})
 	must(t, err)
-	vm := vmhost.VM{ID: "web-0", Incarnation: "second", Restart: 2, OwnerKey: stmt.KeyOf(testKey(1)).String(), Run: true, Kernel: "k", Initrd: "i",
-		Lowers: []string{"l"}, VCPU: 1, MemoryBytes: 256 << 20, DiskBytes: vmhost.MinDisk, VolumeBytes: vmhost.MinDisk}
-	vm.Guest.Volumes = []settings.Volume{{Path: "/data", Bytes: vmhost.MinDisk}}
+	vm := vmspec.VM{ID: "web-0", Incarnation: "second", Restart: 2, OwnerKey: stmt.KeyOf(testKey(1)).String(), Run: true, Kernel: "k", Initrd: "i",
+		Lowers: []string{"l"}, VCPU: 1, MemoryBytes: 256 << 20, DiskBytes: vmspec.MinDisk, VolumeBytes: vmspec.MinDisk}
+	vm.Guest.Volumes = []settings.Volume{{Path: "/data", Bytes: vmspec.MinDisk}}
 	// Check before Run, which deletes the volume once the fixture is a week old.
 	if aside := m.AsideDisks(); len(aside) != 1 || aside[0].Incarnation != "first" || aside[0].Owner != vm.OwnerKey || aside[0].Used == 0 {
 		t.Errorf("set aside: %+v", aside)
@@ -45,7 +46,7 @@ func TestReleasedVersionsVolumes(t *testing.T) {
 			must(t, m.RequestRestore(vm.ID, checkpoint))
 		}
 		vm.Restart++
-		must(t, m.Sync(t.Context(), []vmhost.VM{vm}))
+		must(t, m.Sync(t.Context(), []vmspec.VM{vm}))
 		deadline := time.After(time.Minute)
 		for s := m.List()[0]; !s.Ready || s.Restart != vm.Restart; s = m.List()[0] {
 			select {

@@ -12,7 +12,7 @@ import (
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/stmt"
-	"github.com/formthefog/formation/fogvm/vmhost"
+	"github.com/formthefog/formation/fogvm/vmhost/vmspec"
 	"github.com/formthefog/formation/internal/testing/testtier"
 )
 
@@ -53,7 +53,7 @@ func checkCreates(command, name string) func(*dataHome) {
 	return func(h *dataHome) {
 		unfinished := func() bool {
 			order := h.named(name).Restores[0].ID
-			return h.named(name).ID == "" || h.lacksData(vmhost.VM{Restore: order})
+			return h.named(name).ID == "" || h.lacksData(vmspec.VM{Restore: order})
 		}
 		if unfinished() {
 			h.succeeds(strings.Fields(command)...)

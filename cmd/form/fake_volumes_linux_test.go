@@ -29,6 +29,7 @@ import (
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/fogvm/guestwire"
 	"github.com/formthefog/formation/fogvm/vmhost"
+	"github.com/formthefog/formation/fogvm/vmhost/vmspec"
 	"github.com/formthefog/formation/internal/codes"
 	"github.com/formthefog/formation/p2p"
 	"github.com/formthefog/formation/store"
@@ -146,15 +147,15 @@ func (h *dataHome) named(name string) (spec appspec.Spec) {
 func (h *dataHome) reconcile() error {
 	h.reconciling.Lock()
 	defer h.reconciling.Unlock()
-	var want []vmhost.VM
+	var want []vmspec.VM
 	var claims []crdt.Claim
 	for _, s := range h.instances() {
 		for slot := range s.Replicas {
-			vm := vmhost.VM{ID: appspec.VMID(s.ID, slot), Incarnation: appspec.Incarnation(&s, s.Pack), Restart: plan.RestartToken(&s), Pack: s.Pack,
+			vm := vmspec.VM{ID: appspec.VMID(s.ID, slot), Incarnation: appspec.Incarnation(&s, s.Pack), Restart: plan.RestartToken(&s), Pack: s.Pack,
 				OwnerKey: s.Owner.String(), Run: true, Kernel: "k", Initrd: "i", Lowers: []string{"l"},
-				VCPU: 1, MemoryBytes: s.MemoryBytes, DiskBytes: vmhost.MinDisk, VolumeBytes: vmhost.MinDisk,
+				VCPU: 1, MemoryBytes: s.MemoryBytes, DiskBytes: vmspec.MinDisk, VolumeBytes: vmspec.MinDisk,
 				Restore: s.Restores[slot].ID, RestoreIsRequired: s.Restores[slot].Required}
-			vm.Guest.Volumes = []settings.Volume{{Path: "/data", Bytes: vmhost.MinDisk}}
+			vm.Guest.Volumes = []settings.Volume{{Path: "/data", Bytes: vmspec.MinDisk}}
 			want = append(want, vm)
 			claim := crdt.Claim{Instance: s.ID, Slot: slot, Owner: s.Owner, Phase: crdt.ClaimRunning, Ready: true, Pack: s.Pack, Generation: 1, SpecGeneration: s.Generation}
 			if h.lacksData(vm) {
@@ -172,8 +173,8 @@ func (h *dataHome) reconcile() error {
 	if err := h.vms.Sync(ctx, want); err != nil {
 		return err
 	}
-	slices.SortFunc(want, func(a, b vmhost.VM) int { return strings.Compare(a.ID, b.ID) })
-	isSettled := func(s vmhost.Status, vm vmhost.VM) bool {
+	slices.SortFunc(want, func(a, b vmspec.VM) int { return strings.Compare(a.ID, b.ID) })
+	isSettled := func(s vmspec.Status, vm vmspec.VM) bool {
 		return h.lacksData(vm) || s.Ready && s.Restart == vm.Restart && (vm.Restore == "" || s.Restored == vm.Restore)
 	}
 	for !slices.EqualFunc(h.vms.List(), want, isSettled) {
@@ -186,7 +187,7 @@ func (h *dataHome) reconcile() error {
 	return h.daemon.SetClaims(ctx, claims)
 }
 
-func (h *dataHome) lacksData(vm vmhost.VM) bool {
+func (h *dataHome) lacksData(vm vmspec.VM) bool {
 	_, has := h.arrived.Load(vm.Restore)
 	return vm.Restore != "" && !has
 }

@@ -20,7 +20,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/protocol/keystore"
 	"github.com/formthefog/formation/cmd/internal/protocol/text/secretprompt"
 	"github.com/formthefog/formation/cmd/internal/protocol/tree"
-	"github.com/formthefog/formation/fogvm/vmhost"
+	"github.com/formthefog/formation/fogvm/vmhost/keeper"
 )
 
 // keyCommand is formd key encrypt and formd key decrypt.
@@ -52,7 +52,7 @@ running, and needs the new password at its next start. If the command is interru
 }
 
 func (k *keyCommand) run(encrypt bool) error {
-	if err := vmhost.NoCore(); err != nil {
+	if err := keeper.NoCore(); err != nil {
 		return err
 	}
 	env := config.HostEnv()

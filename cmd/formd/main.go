@@ -22,7 +22,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/protocol/config"
 	"github.com/formthefog/formation/cmd/internal/protocol/tree"
 	"github.com/formthefog/formation/crdt/stmt"
-	"github.com/formthefog/formation/fogvm/vmhost"
+	"github.com/formthefog/formation/fogvm/vmhost/vmproc"
 	"github.com/formthefog/formation/internal/tools"
 )
 
@@ -162,7 +162,7 @@ func newVMCommand() *cobra.Command {
 		Hidden: true,
 		Args:   func(c *cobra.Command, args []string) error { return usageProblem(cobra.ExactArgs(1)(c, args)) },
 		RunE: func(cmd *cobra.Command, args []string) error {
-			return vmhost.RunShim(cmd.Context(), args[0])
+			return vmproc.Run(cmd.Context(), args[0])
 		},
 	}
 }

@@ -18,7 +18,7 @@ import (
 	"github.com/formthefog/formation/fogvm/build/squashfs"
 	"github.com/formthefog/formation/fogvm/guestwire"
 	"github.com/formthefog/formation/fogvm/guestwire/seed"
-	"github.com/formthefog/formation/fogvm/vmhost"
+	"github.com/formthefog/formation/fogvm/vmhost/vmspec"
 	"github.com/formthefog/formation/internal/fence"
 	"github.com/formthefog/formation/internal/lists"
 	"github.com/formthefog/formation/store/run"
@@ -26,7 +26,7 @@ import (
 
 // fakeGuest plays the agent and the app of a ready VM.
 type fakeGuest struct {
-	vmhost.VM
+	vmspec.VM
 	node *node
 }
 

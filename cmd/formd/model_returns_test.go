@@ -10,6 +10,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/owner/app/ship"
 	"github.com/formthefog/formation/cmd/internal/owner/data/commit"
 	"github.com/formthefog/formation/fogvm/vmhost"
+	"github.com/formthefog/formation/fogvm/vmhost/vmspec"
 )
 
 // These verbs of the model make a release without a ship, and leave it again.
@@ -17,7 +18,7 @@ import (
 // migration is a change of an instance's data after which only one pack starts.
 type migration struct{ instance, pack string }
 
-func (s *swarm) runApp(vm vmhost.VM) vmhost.FakeRun {
+func (s *swarm) runApp(vm vmspec.VM) vmhost.FakeRun {
 	if m := s.migrated.Load(); m != nil && vm.Guest.Instance == m.instance && vm.Pack != m.pack {
 		return vmhost.FakeRunOf([]string{"false"})
 	}

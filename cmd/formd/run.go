@@ -55,6 +55,7 @@ import (
 	"github.com/formthefog/formation/fogvm/copies"
 	"github.com/formthefog/formation/fogvm/vmhost"
 	"github.com/formthefog/formation/fogvm/vmhost/flowlog"
+	"github.com/formthefog/formation/fogvm/vmhost/keeper"
 	"github.com/formthefog/formation/internal/boottime"
 	"github.com/formthefog/formation/internal/panics"
 	"github.com/formthefog/formation/p2p"
@@ -329,7 +330,7 @@ func (d *formd) warnAtStart(text string) {
 }
 
 func (d *formd) openVMs() error {
-	if err := vmhost.NoCore(); err != nil { // keys and secrets are in memory
+	if err := keeper.NoCore(); err != nil { // keys and secrets are in memory
 		return err
 	}
 	self, err := os.Executable()

@@ -28,6 +28,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/protocol/text/advice"
 	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/fogvm/vmhost"
+	"github.com/formthefog/formation/fogvm/vmhost/vmspec"
 	"github.com/formthefog/formation/internal/fence"
 	"github.com/formthefog/formation/internal/idle"
 	"github.com/formthefog/formation/internal/lists"
@@ -86,7 +87,7 @@ func (s *situation) requireProgram(want string) {
 }
 
 func (s *situation) firstReleasesFail() {
-	s.nodes[0].vms.Script = func(vm vmhost.VM) vmhost.FakeRun {
+	s.nodes[0].vms.Script = func(vm vmspec.VM) vmhost.FakeRun {
 		if vm.Guest.Entrypoint[0] == "silent" {
 			return vmhost.FakeRun{ReadyAfter: 24 * time.Hour}
 		}
@@ -178,7 +179,7 @@ func (s *situation) secretReachesProgram() {
 	var mu sync.Mutex
 	var starts []string // the variables of each VM that has started
 	for _, n := range s.nodes {
-		n.vms.Script = func(vm vmhost.VM) vmhost.FakeRun {
+		n.vms.Script = func(vm vmspec.VM) vmhost.FakeRun {
 			variables := ""
 			for _, secret := range vm.Secrets {
 				if secret.Env {
@@ -238,7 +239,7 @@ func (s *situation) secretReachesProgram() {
 func (s *situation) undoAfterMigration() {
 	n := s.nodes[0]
 	var isMigrated atomic.Bool
-	n.vms.Script = func(vm vmhost.VM) vmhost.FakeRun {
+	n.vms.Script = func(vm vmspec.VM) vmhost.FakeRun {
 		if vm.Guest.Entrypoint[0] == "two" {
 			isMigrated.Store(true)
 			time.AfterFunc(time.Second, func() { s.must(n.vms.WriteDisk(vm.ID, "volumes", volumeBytes, []byte("2"))) })
@@ -305,7 +306,7 @@ func (s *situation) rollbackMeetsMigratedData() {
 	s.writeAndCheckRows(n)
 	s.must(s.shipAndFinish("two", ship.Request{}))
 	s.must(n.vms.WriteDisk(n.vms.Ready()[0].ID, "volumes", volumeBytes, []byte("2")))
-	n.vms.Script = func(vm vmhost.VM) vmhost.FakeRun {
+	n.vms.Script = func(vm vmspec.VM) vmhost.FakeRun {
 		if vm.Guest.Entrypoint[0] == "one" {
 			return vmhost.FakeRun{Unhealthy: "schema 2 is unknown", Restarts: 5}
 		}

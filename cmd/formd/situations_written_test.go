@@ -15,6 +15,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/protocol/config"
 	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/fogvm/vmhost"
+	"github.com/formthefog/formation/fogvm/vmhost/vmspec"
 	"github.com/formthefog/formation/internal/codes"
 	"github.com/formthefog/formation/internal/lists"
 	"github.com/formthefog/formation/internal/wakeup"
@@ -209,7 +210,7 @@ const bootTime = 10 * time.Second
 // shipSlowBlog ships a release that needs bootTime, and calls atBoot a second after its first VM has started.
 func (s *situation) shipSlowBlog(holder *node, atBoot func()) {
 	var once sync.Once
-	holder.vms.Script = func(vmhost.VM) vmhost.FakeRun {
+	holder.vms.Script = func(vmspec.VM) vmhost.FakeRun {
 		once.Do(func() { time.AfterFunc(time.Second, atBoot) })
 		return vmhost.FakeRun{ReadyAfter: bootTime}
 	}

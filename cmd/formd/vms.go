@@ -16,6 +16,7 @@ import (
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/fogvm/vmhost"
 	"github.com/formthefog/formation/fogvm/vmhost/flowlog"
+	"github.com/formthefog/formation/fogvm/vmhost/vmspec"
 	"github.com/formthefog/formation/internal/tools"
 )
 
@@ -32,7 +33,7 @@ func findGuestBinary() (string, error) {
 
 // mostVolumeBytes lets a restore enlarge volumes as far as a release could: within this node's free capacity, and
 // within the owner's quota.
-func (d *formd) mostVolumeBytes(id string, has vmhost.Size) uint64 {
+func (d *formd) mostVolumeBytes(id string, has vmspec.Size) uint64 {
 	v, w := d.state.View(), plan.World(d.rec.World())
 	self, isPublished := v.Node(d.id.NodeKey())
 	for _, c := range w.Own(d.id.NodeKey()) {

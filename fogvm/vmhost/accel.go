@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/formthefog/formation/fogvm/vmhost/internal/launch"
+	"github.com/formthefog/formation/fogvm/vmhost/internal/rundir"
 )
 
 // accelChoice is the result of the last test of KVM. A failure is not final: after a boot the device may appear
@@ -49,14 +50,14 @@ func (q *qemuHypervisor) chooseAccel() error {
 // testKVM does not hold a slow answer against a KVM that has booted guests, or that the operator demands.
 func (q *qemuHypervisor) testKVM() error {
 	err := q.accel.try()
-	if errors.Is(err, launch.ErrKVMSilent) && (q.cfg.Accel == "kvm" || hasKVMBooted(q.cfg.Dir, q.log)) {
+	if errors.Is(err, launch.ErrKVMSilent) && (q.cfg.Accel == "kvm" || rundir.HasKVMBooted(q.cfg.Dir, q.log)) {
 		return nil
 	}
 	return err
 }
 
 func (q *qemuHypervisor) accelerator() (name, warning string) {
-	if name, warning = q.accel.current(); name == "kvm" && q.mayEmulate() && hasKVMHung(q.cfg.Dir, q.log) {
+	if name, warning = q.accel.current(); name == "kvm" && q.mayEmulate() && rundir.HasKVMHung(q.cfg.Dir, q.log) {
 		return "tcg", "slow: TCG (" + launch.KVMDevice + " runs a test VM, but hung a guest's kernel)"
 	}
 	return name, warning

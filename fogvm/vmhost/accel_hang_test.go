@@ -9,7 +9,7 @@ import (
 	"testing/synctest"
 
 	"github.com/formthefog/formation/fogvm/vmhost/internal/launch"
-	"github.com/formthefog/formation/fogvm/vmhost/internal/vmspec"
+	"github.com/formthefog/formation/fogvm/vmhost/internal/rundir"
 )
 
 // The fallback lasts until the host reboots, and does not apply if the operator requires KVM.
@@ -20,44 +20,20 @@ func TestFallsBackToEmulationAfterKVMHangsAGuest(t *testing.T) {
 		if got, warning := q.accelerator(); got != "kvm" || warning != "" {
 			t.Errorf("%q: at first %s, %q", tt.asked, got, warning)
 		}
-		k := testKeeper(t, filepath.Join(vms, "web-0"))
-		k.spec.Accel, k.spec.MayEmulate = "kvm", q.mayEmulate()
-		s := &shim{keeper: k.answer, log: q.log}
-		s.fallBackToEmulation()
-		if s.status.Accel != tt.want {
-			t.Errorf("accelerator %q requested: the hung guest continues with %s", tt.asked, s.status.Accel)
+		if q.mayEmulate() != (tt.want == "tcg") {
+			t.Errorf("%q: the keeper may emulate: %v", tt.asked, q.mayEmulate())
 		}
-		if got, _ := q.accelerator(); got != "kvm" {
-			t.Errorf("%q: a guest that has not booted at all makes the next one use %s", tt.asked, got)
-		}
-		k.recordBoot()
+		rundir.WriteMark(vms, rundir.HangFile, q.log)
 		if got, warning := q.accelerator(); got != tt.want || (warning != "") != (tt.want == "tcg") {
 			t.Errorf("accelerator %q requested: the next guest gets %s, warning %q", tt.asked, got, warning)
 		}
 		if tt.want != "tcg" {
 			continue
 		}
-		must(t, os.WriteFile(filepath.Join(vms, hangFile), []byte("another boot\n"), 0o600))
+		must(t, os.WriteFile(filepath.Join(vms, rundir.HangFile), []byte("another boot\n"), 0o600))
 		if got, _ := q.accelerator(); got != "kvm" {
 			t.Errorf("%q: after a reboot %s", tt.asked, got)
 		}
-	}
-}
-
-func TestSlowGuestDoesNotCountAgainstAKVMThatBootsOthers(t *testing.T) {
-	vms := t.TempDir()
-	q := &qemuHypervisor{cfg: Config{Dir: vms}, log: slog.New(slog.DiscardHandler), accel: accelChoice{name: "kvm"}}
-	newKeeper := func(id string) *keeper {
-		return &keeper{dir: filepath.Join(vms, id), log: q.log, spec: vmspec.Spec{Accel: "kvm", MayEmulate: true}}
-	}
-	early, good, late := newKeeper("early"), newKeeper("good"), newKeeper("late")
-	early.fallBackToEmulation()
-	early.recordBoot()
-	good.recordBoot()
-	must(t, os.WriteFile(filepath.Join(vms, bootedFile), []byte("an earlier boot\n"), 0o600))
-	slow := late.fallBackToEmulation()
-	if next, _ := q.accelerator(); next != "kvm" || slow != "kvm" {
-		t.Errorf("the slow guest continues with %s, and the next one gets %s", slow, next)
 	}
 }
 
@@ -81,7 +57,7 @@ func TestKVMIsTestedAgainUntilItWorks(t *testing.T) {
 		want(launch.ErrKVMSilent, "kvm")
 
 		q.accel, q.cfg.Accel = accelChoice{}, "" // a restart on a busy host
-		writeMark(q.cfg.Dir, provenFile, q.log)
+		rundir.WriteMark(q.cfg.Dir, rundir.ProvenFile, q.log)
 		want(launch.ErrKVMSilent, "kvm")
 	})
 }

@@ -11,6 +11,8 @@ import (
 	"testing"
 	"time"
 
+	"github.com/formthefog/formation/fogvm/vmhost/internal/rundir"
+	"github.com/formthefog/formation/fogvm/vmhost/vmspec"
 	"github.com/formthefog/formation/internal/durable"
 	"github.com/formthefog/formation/internal/testing/testwait"
 )
@@ -18,7 +20,7 @@ import (
 // write puts a word on a VM's disk, as its guest would; read returns it.
 func (r rig) write(t testing.TB, id, word string) {
 	t.Helper()
-	f, err := os.OpenFile(filepath.Join(r.cfg.Dir, id, diskFile), os.O_WRONLY, 0)
+	f, err := os.OpenFile(filepath.Join(r.cfg.Dir, id, rundir.DiskFile), os.O_WRONLY, 0)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -32,7 +34,7 @@ func (r rig) write(t testing.TB, id, word string) {
 
 func (r rig) read(t testing.TB, id string) string {
 	t.Helper()
-	f, err := os.Open(filepath.Join(r.cfg.Dir, id, diskFile))
+	f, err := os.Open(filepath.Join(r.cfg.Dir, id, rundir.DiskFile))
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -55,7 +57,7 @@ func asideNames(m *Manager) []string {
 
 func small(t testing.TB) rig {
 	r := fakeRig(t)
-	r.vm.DiskBytes = MinDisk
+	r.vm.DiskBytes = vmspec.MinDisk
 	return r
 }
 
@@ -63,7 +65,7 @@ func TestDiskIsSetAsideAndComesBack(t *testing.T) {
 	r := small(t)
 	r.vm.OwnerKey = "olga"
 	m := r.manage(t)
-	as := func(incarnation string) VM {
+	as := func(incarnation string) vmspec.VM {
 		vm := r.vm
 		vm.Incarnation, vm.Pack = incarnation, "pack of "+incarnation
 		return vm
@@ -71,7 +73,7 @@ func TestDiskIsSetAsideAndComesBack(t *testing.T) {
 	up := func(incarnation string) {
 		t.Helper()
 		m.sync(t, as(incarnation))
-		m.await(t, r, "web-0", "ready as "+incarnation, func(s Status) bool { return ready(s) && s.Incarnation == incarnation && s.HasData })
+		m.await(t, r, "web-0", "ready as "+incarnation, func(s vmspec.Status) bool { return ready(s) && s.Incarnation == incarnation && s.HasData })
 	}
 	up("first")
 	r.write(t, "web-0", "precious")
@@ -82,7 +84,7 @@ func TestDiskIsSetAsideAndComesBack(t *testing.T) {
 	r.write(t, "web-0", "newer")
 	aside := m.AsideDisks()
 	if len(aside) != 1 || aside[0].VM != "web-0" || aside[0].Incarnation != "first" || aside[0].Owner != "olga" || aside[0].Pack != "pack of first" ||
-		aside[0].Bytes != MinDisk || aside[0].Used == 0 || aside[0].Used > 1<<20 || aside[0].Why == "" ||
+		aside[0].Bytes != vmspec.MinDisk || aside[0].Used == 0 || aside[0].Used > 1<<20 || aside[0].Why == "" ||
 		aside[0].Until.Sub(aside[0].Since) != AsideRetention || time.Since(aside[0].Since) > time.Minute {
 		t.Fatalf("set aside: %+v", aside)
 	}
@@ -114,7 +116,7 @@ func TestDiskRemembersItsPack(t *testing.T) {
 		t.Helper()
 		r.vm.Incarnation, r.vm.Pack, r.vm.Restart = incarnation, pack, restart
 		m.sync(t, r.vm)
-		m.await(t, r, "web-0", "ready with pack "+pack, func(s Status) bool {
+		m.await(t, r, "web-0", "ready with pack "+pack, func(s vmspec.Status) bool {
 			return ready(s) && s.Incarnation == incarnation && s.Restart == restart && s.Pack == pack && s.HasData
 		})
 	}
@@ -141,7 +143,7 @@ func TestDeletedInstanceLeavesNoDisk(t *testing.T) {
 		r.vm.Incarnation, other.Incarnation = incarnation, incarnation
 		m.sync(t, r.vm, other)
 		for _, id := range []string{"web-0", "app-0"} {
-			m.await(t, r, id, "ready", func(s Status) bool { return ready(s) && s.Incarnation == incarnation && s.HasData })
+			m.await(t, r, id, "ready", func(s vmspec.Status) bool { return ready(s) && s.Incarnation == incarnation && s.HasData })
 		}
 	}
 	m.SetDeletedFunc(func(id, owner string) bool { return id == "web-0" && owner == "olga" })
@@ -157,10 +159,10 @@ func TestDeletedInstanceLeavesNoDisk(t *testing.T) {
 
 func TestEmptyDiskIsNotSetAside(t *testing.T) {
 	r := small(t)
-	r.cfg.Fake.Script = func(VM) FakeRun { return FakeRun{ReadyAfter: time.Hour} }
+	r.cfg.Fake.Script = func(vmspec.VM) FakeRun { return FakeRun{ReadyAfter: time.Hour} }
 	m := r.manage(t)
 	m.sync(t, r.vm)
-	m.await(t, r, "web-0", "launching", func(s Status) bool { return s.PID != 0 })
+	m.await(t, r, "web-0", "launching", func(s vmspec.Status) bool { return s.PID != 0 })
 	m.sync(t)
 	testwait.Until(t, r.patience, "VM gone", func() bool { return len(m.List()) == 0 })
 	if got := m.AsideDisks(); len(got) != 0 {
@@ -175,7 +177,7 @@ func TestSetAsideDisksExpireAfterAWeek(t *testing.T) {
 	for _, incarnation := range []string{"1", "2", "3", "4"} {
 		r.vm.Incarnation = incarnation
 		m.sync(t, r.vm)
-		m.await(t, r, "web-0", "ready", func(s Status) bool { return ready(s) && s.Incarnation == incarnation && s.HasData })
+		m.await(t, r, "web-0", "ready", func(s vmspec.Status) bool { return ready(s) && s.Incarnation == incarnation && s.HasData })
 		r.write(t, "web-0", "data")
 	}
 	m.end(t)
@@ -212,12 +214,12 @@ func TestDiskGrowsAndNeverShrinks(t *testing.T) {
 	m.sync(t, r.vm)
 	m.await(t, r, "web-0", "ready", ready)
 	r.write(t, "web-0", "precious")
-	for _, c := range []struct{ wish, size uint64 }{{2 * MinDisk, 2 * MinDisk}, {MinDisk, 2 * MinDisk}} {
+	for _, c := range []struct{ wish, size uint64 }{{2 * vmspec.MinDisk, 2 * vmspec.MinDisk}, {vmspec.MinDisk, 2 * vmspec.MinDisk}} {
 		r.vm.DiskBytes = c.wish
 		r.vm.Restart++
 		m.sync(t, r.vm)
-		s := m.await(t, r, "web-0", "ready again", func(s Status) bool { return ready(s) && s.Restart == r.vm.Restart })
-		info, err := os.Stat(filepath.Join(r.cfg.Dir, "web-0", diskFile))
+		s := m.await(t, r, "web-0", "ready again", func(s vmspec.Status) bool { return ready(s) && s.Restart == r.vm.Restart })
+		info, err := os.Stat(filepath.Join(r.cfg.Dir, "web-0", rundir.DiskFile))
 		if err != nil || uint64(info.Size()) != c.size || s.Size.DiskBytes != c.size {
 			t.Errorf("requested %d bytes: the disk file is %v, the status reports %d bytes (%v)", c.wish, info, s.Size.DiskBytes, err)
 		}
@@ -265,7 +267,7 @@ func copyVMs(t testing.TB, to, from string) {
 func TestDisksSurviveACrashAtEachStep(t *testing.T) {
 	r := small(t)
 	m := r.manage(t)
-	vm := func(incarnation string, size uint64) VM {
+	vm := func(incarnation string, size uint64) vmspec.VM {
 		v := r.vm
 		v.Incarnation, v.DiskBytes, v.Restart = incarnation, size, size
 		return v
@@ -282,11 +284,11 @@ func TestDisksSurviveACrashAtEachStep(t *testing.T) {
 		shots = append(shots, snapshot{during + ": " + what, dir})
 	}
 	t.Cleanup(func() { durable.CrashPoint = func(string) {} })
-	step := func(name string, v VM, word string) {
+	step := func(name string, v vmspec.VM, word string) {
 		t.Helper()
 		during = name
 		m.sync(t, v)
-		m.await(t, r, "web-0", "ready", func(s Status) bool {
+		m.await(t, r, "web-0", "ready", func(s vmspec.Status) bool {
 			return ready(s) && s.Incarnation == v.Incarnation && s.Restart == v.Restart && s.HasData
 		})
 		m.end(t) // the Manager has stopped, so the hook is not in use
@@ -296,10 +298,10 @@ func TestDisksSurviveACrashAtEachStep(t *testing.T) {
 		}
 		m = r.manage(t)
 	}
-	step("", vm("first", MinDisk), "precious")
-	step("another disk", vm("second", MinDisk), "")
-	step("the first again", vm("first", MinDisk), "")
-	step("a larger one", vm("first", 2*MinDisk), "")
+	step("", vm("first", vmspec.MinDisk), "precious")
+	step("another disk", vm("second", vmspec.MinDisk), "")
+	step("the first again", vm("first", vmspec.MinDisk), "")
+	step("a larger one", vm("first", 2*vmspec.MinDisk), "")
 	m.end(t)
 	durable.CrashPoint = func(string) {}
 	if len(shots) < 12 {
@@ -314,8 +316,8 @@ func TestDisksSurviveACrashAtEachStep(t *testing.T) {
 				copyVMs(t, again.cfg.Dir, shot.dir)
 				m := again.manage(t)
 				for _, incarnation := range wishes {
-					m.sync(t, vm(incarnation, MinDisk))
-					m.await(t, again, "web-0", "ready", func(s Status) bool { return ready(s) && s.Incarnation == incarnation && s.HasData })
+					m.sync(t, vm(incarnation, vmspec.MinDisk))
+					m.await(t, again, "web-0", "ready", func(s vmspec.Status) bool { return ready(s) && s.Incarnation == incarnation && s.HasData })
 				}
 				if got := again.read(t, "web-0"); got != "precious" {
 					t.Errorf("after starting incarnations %v, the first disk contains %q, want its old data", wishes, got)

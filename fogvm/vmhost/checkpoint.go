@@ -8,6 +8,7 @@ import (
 
 	"github.com/formthefog/formation/fogvm/vmhost/internal/disks"
 	"github.com/formthefog/formation/fogvm/vmhost/internal/shimwire"
+	"github.com/formthefog/formation/fogvm/vmhost/vmspec"
 	"github.com/formthefog/formation/internal/codes"
 )
 
@@ -32,7 +33,7 @@ func (h diskHost) FindReplica(id string) (r disks.Replica, err error) {
 	}
 	s := w.currentStatus()
 	r = disks.Replica{ID: id, Name: s.Hostname, Pack: s.Pack, DiskBytes: s.Size.DiskBytes, VolumeBytes: s.Size.VolumeBytes,
-		HasVolumes: s.HasVolumes, Running: s.Phase == Running, StartedAt: s.StartedAt, Launches: s.Launches}
+		HasVolumes: s.HasVolumes, Running: s.Phase == vmspec.Running, StartedAt: s.StartedAt, Launches: s.Launches}
 	want, _, _ := h.m.desiredVM(id)
 	r.Written, r.DesiredDisk = s.Written, disks.DiskTarget{Incarnation: want.Incarnation, Pack: want.Pack}
 	r.Owner = cmp.Or(want.OwnerKey, s.OwnerKey)
@@ -106,3 +107,6 @@ func copyVolumes(ctx context.Context, inst runningVM, ask shimwire.Request) (don
 	}
 	return done, done.Err()
 }
+
+// backgroundSpeed limits a copy that nobody waits for, in bytes per second.
+const backgroundSpeed = 64 << 20

@@ -11,6 +11,8 @@ import (
 
 	"github.com/formthefog/formation/fogvm/vmhost/internal/blocks"
 	"github.com/formthefog/formation/fogvm/vmhost/internal/disks"
+	"github.com/formthefog/formation/fogvm/vmhost/internal/rundir"
+	"github.com/formthefog/formation/fogvm/vmhost/vmspec"
 	"github.com/formthefog/formation/internal/durable"
 	"github.com/formthefog/formation/internal/testing/testwait"
 )
@@ -30,7 +32,7 @@ func newChain(t *testing.T) *chain {
 	r, file := volumeRig(t)
 	c := &chain{rig: r, m: r.manage(t), file: file, has: map[string]string{}}
 	c.m.sync(t, r.vm)
-	c.m.await(t, r, "web-0", "ready", func(s Status) bool { return ready(s) && s.HasVolumes })
+	c.m.await(t, r, "web-0", "ready", func(s vmspec.Status) bool { return ready(s) && s.HasVolumes })
 	return c
 }
 
@@ -128,7 +130,7 @@ func TestVolumesTransferToANewVMOfTheSameOwner(t *testing.T) {
 	t.Cleanup(func() { durable.CrashPoint = func(string) {} })
 	heir.Restart++
 	c.m.sync(t, heir)
-	c.m.await(t, c.rig, "new-0", "ready again", func(s Status) bool { return ready(s) && s.Restart == heir.Restart })
+	c.m.await(t, c.rig, "new-0", "ready again", func(s vmspec.Status) bool { return ready(s) && s.Restart == heir.Restart })
 	c.m.end(t)
 	durable.CrashPoint = func(string) {}
 	if len(shots) < 3 {
@@ -139,7 +141,7 @@ func TestVolumesTransferToANewVMOfTheSameOwner(t *testing.T) {
 		if _, err := again.PrepareVolumes(t.Context(), startOf(heir, "olga")); err != nil {
 			t.Fatalf("moment %d: %v", i, err)
 		}
-		got, err := readStart(filepath.Join(again.VolumesOf("new-0"), diskFile))
+		got, err := readStart(filepath.Join(again.VolumesOf("new-0"), rundir.DiskFile))
 		if err != nil || string(got[:8]) != "precious" {
 			t.Errorf("crash point %d: the volumes contain %q, want the old VM's data: %v", i, got[:min(8, len(got))], err)
 		}
@@ -156,7 +158,7 @@ func TestAutomaticCheckpoints(t *testing.T) {
 	r.vm.Pack = "first"
 	m := r.manage(t)
 	m.sync(t, r.vm)
-	m.await(t, r, "web-0", "ready", func(s Status) bool { return ready(s) && s.HasVolumes })
+	m.await(t, r, "web-0", "ready", func(s vmspec.Status) bool { return ready(s) && s.HasVolumes })
 	c := &chain{rig: r, m: m, file: file, has: map[string]string{}}
 	hour := func(n int) []string {
 		t.Helper()
@@ -182,7 +184,7 @@ func TestAutomaticCheckpoints(t *testing.T) {
 	r.vm.Pack, r.vm.Incarnation = "second", "second"
 	r.vm.Restart++
 	m.sync(t, r.vm)
-	m.await(t, r, "web-0", "the release", func(s Status) bool { return ready(s) && s.Restart == r.vm.Restart })
+	m.await(t, r, "web-0", "the release", func(s vmspec.Status) bool { return ready(s) && s.Restart == r.vm.Restart })
 	got := names(t, m.Manager, "web-0")
 	if len(got) != 3 || !strings.HasPrefix(got[2], "release-") {
 		t.Fatalf("after a release: %v", got)

@@ -5,6 +5,8 @@ import (
 	"strings"
 	"testing"
 	"time"
+
+	"github.com/formthefog/formation/fogvm/vmhost/vmspec"
 )
 
 // The release checkpoint contains the old program's last writes: if the shim makes the final copy,
@@ -23,13 +25,13 @@ func TestReleaseKeepsTheLastWrites(t *testing.T) {
 			c := &chain{rig: r, m: m, file: file, has: map[string]string{}}
 			r.cfg.Fake.atEnd = func(string) { c.write(t, "last words") }
 			m.sync(t, r.vm)
-			m.await(t, r, "web-0", "ready", func(s Status) bool { return ready(s) && s.HasVolumes })
+			m.await(t, r, "web-0", "ready", func(s vmspec.Status) bool { return ready(s) && s.HasVolumes })
 			c.write(t, "early", "early")
 			prepare(t, &r, m)
 			r.vm.Pack, r.vm.Incarnation, r.vm.Run = "second", "second", true
 			r.vm.Restart++
 			m.sync(t, r.vm)
-			m.await(t, r, "web-0", "the release", func(s Status) bool { return ready(s) && s.Restart == r.vm.Restart })
+			m.await(t, r, "web-0", "the release", func(s vmspec.Status) bool { return ready(s) && s.Restart == r.vm.Restart })
 			list, err := m.Checkpoints("web-0")
 			if err != nil || len(list) != 1 || !strings.HasPrefix(list[0].Name, "release-") || list[0].Pack != "first" {
 				t.Fatalf("checkpoints: %+v, %v", list, err)
@@ -51,5 +53,5 @@ func onlyLastCopy(op, _ string) error {
 func stopIt(t *testing.T, r *rig, m *managed) {
 	r.vm.Run = false
 	m.sync(t, r.vm)
-	m.await(t, *r, "web-0", "stopped", func(s Status) bool { return s.Phase == Stopped })
+	m.await(t, *r, "web-0", "stopped", func(s vmspec.Status) bool { return s.Phase == vmspec.Stopped })
 }

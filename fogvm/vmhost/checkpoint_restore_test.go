@@ -6,6 +6,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/formthefog/formation/fogvm/vmhost/vmspec"
 	"github.com/formthefog/formation/internal/testing/testwait"
 )
 
@@ -22,7 +23,7 @@ func (c *chain) restart(t *testing.T) {
 	t.Helper()
 	c.vm.Restart++
 	c.m.sync(t, c.vm)
-	c.m.await(t, c.rig, "web-0", "ready again", func(s Status) bool { return ready(s) && s.Restart == c.vm.Restart })
+	c.m.await(t, c.rig, "web-0", "ready again", func(s vmspec.Status) bool { return ready(s) && s.Restart == c.vm.Restart })
 }
 
 func (c *chain) expect(t *testing.T, word string) {
@@ -61,7 +62,7 @@ func TestRestoreWithoutRestartChangesNothing(t *testing.T) {
 	if !c.cfg.Fake.Kill("web-0", "crash") {
 		t.Fatal("the VM is not running")
 	}
-	c.m.await(t, c.rig, "web-0", "up again", func(s Status) bool { return ready(s) && s.Launches == 2 })
+	c.m.await(t, c.rig, "web-0", "up again", func(s vmspec.Status) bool { return ready(s) && s.Launches == 2 })
 	c.expect(t, "now")
 	c.m.now.Store(func() time.Time { return time.Now().Add(5 * time.Minute) })
 	if err := c.m.disks.Tidy(); err != nil {
@@ -92,7 +93,7 @@ func TestVolumeTransferIsIdempotent(t *testing.T) {
 	for range 2 {
 		heir.Restart++
 		c.m.sync(t, heir)
-		c.m.await(t, c.rig, "new-0", "ready again", func(s Status) bool { return ready(s) && s.Restart == heir.Restart })
+		c.m.await(t, c.rig, "new-0", "ready again", func(s vmspec.Status) bool { return ready(s) && s.Restart == heir.Restart })
 		ask()
 	}
 	got, err := readStart(strings.Replace(c.file, "web-0", "new-0", 1))

@@ -12,7 +12,9 @@ import (
 	"github.com/formthefog/formation/fogvm/confidential/custody"
 	"github.com/formthefog/formation/fogvm/vmhost/internal/disks"
 	"github.com/formthefog/formation/fogvm/vmhost/internal/launch"
+	"github.com/formthefog/formation/fogvm/vmhost/internal/rundir"
 	"github.com/formthefog/formation/fogvm/vmhost/internal/shimwire"
+	"github.com/formthefog/formation/fogvm/vmhost/vmspec"
 	"github.com/formthefog/formation/internal/codes"
 )
 
@@ -21,8 +23,8 @@ const KeyKeepersDir = ".key-keepers"
 
 // ConfidentialGuest is one boot of a confidential VM whose guest has answered.
 type ConfidentialGuest struct {
-	VM     VM // as it was started
-	Status Status
+	VM     vmspec.VM // as it was started
+	Status vmspec.Status
 }
 
 // ConfidentialGuests lists the guests that CallGuest can reach, by ID. Status.AgentAt differs for each boot.
@@ -74,13 +76,13 @@ func (m *Manager) OpenOwner(ctx context.Context, id string) (net.Conn, error) {
 }
 
 // isLockedOut reports whether a confidential guest waits for its key, or for a disk that it may use.
-func (s Status) isLockedOut() bool {
+func isLockedOut(s vmspec.Status) bool {
 	return s.Why.Code == codes.AwaitsKey || s.Why.Code == codes.OlderDisk
 }
 
 // hasOutdatedLaunch reports whether the running guest waits for a key that it may never get, because the owner has
 // changed what it should be launched with. That need not change VM.Restart, and matters only at a boot.
-func (w *worker) hasOutdatedLaunch(want VM) bool {
+func (w *worker) hasOutdatedLaunch(want vmspec.VM) bool {
 	had, now := w.have.VM.Confidential, want.Confidential
 	return had != nil && now != nil && w.currentStatus().Why.Code == codes.AwaitsKey && had.Start.Launch.HostData() != now.Start.Launch.HostData()
 }
@@ -91,8 +93,8 @@ func (w *worker) hasMarkedDisk() bool {
 	if w.have == nil || w.have.VM.Confidential == nil {
 		return false
 	}
-	return w.have.VM.VolumeBytes > 0 && disks.IsWritten(filepath.Join(disks.VolumeDir(w.dir), diskFile)) ||
-		w.have.VM.Copied && disks.IsWritten(filepath.Join(w.dir, diskFile))
+	return w.have.VM.VolumeBytes > 0 && disks.IsWritten(filepath.Join(disks.VolumeDir(w.dir), rundir.DiskFile)) ||
+		w.have.VM.Copied && disks.IsWritten(filepath.Join(w.dir, rundir.DiskFile))
 }
 
 // CheckSEVAccess returns an error unless QEMU may open the security processor.

@@ -13,6 +13,8 @@ import (
 	"time"
 
 	"github.com/formthefog/formation/fogvm/guestwire"
+	"github.com/formthefog/formation/fogvm/vmhost/internal/rundir"
+	"github.com/formthefog/formation/fogvm/vmhost/vmspec"
 	"github.com/formthefog/formation/internal/testing/testwait"
 )
 
@@ -75,11 +77,11 @@ func testLife(t *testing.T, r rig) {
 		stopped := r.vm
 		stopped.Run = false
 		m.sync(t, stopped)
-		m.await(t, r, "web-0", "stopped", func(s Status) bool { return s.Phase == Stopped && s.PID == 0 })
+		m.await(t, r, "web-0", "stopped", func(s vmspec.Status) bool { return s.Phase == vmspec.Stopped && s.PID == 0 })
 		if _, err := m.Dial(context.Background(), "web-0", 8080); !errors.Is(err, ErrNotRunning) {
 			t.Errorf("dial: %v", err)
 		}
-		if info, err := os.Stat(filepath.Join(r.cfg.Dir, "web-0", diskFile)); err != nil || info.Size() != int64(r.vm.DiskBytes) {
+		if info, err := os.Stat(filepath.Join(r.cfg.Dir, "web-0", rundir.DiskFile)); err != nil || info.Size() != int64(r.vm.DiskBytes) {
 			t.Errorf("disk: %v %v", info, err)
 		}
 		m.sync(t, r.vm)
@@ -91,7 +93,7 @@ func testLife(t *testing.T, r rig) {
 		again.MemoryBytes += 1 << 20
 		before, _ := m.status("web-0")
 		m.sync(t, again)
-		s := m.await(t, r, "web-0", "ready again", func(s Status) bool { return ready(s) && s.Restart == again.Restart })
+		s := m.await(t, r, "web-0", "ready again", func(s vmspec.Status) bool { return ready(s) && s.Restart == again.Restart })
 		if !s.StartedAt.After(before.StartedAt) {
 			t.Errorf("not restarted: %+v", s)
 		}
@@ -135,7 +137,7 @@ func testAdopt(t *testing.T, r rig) {
 	if err := again.Shutdown(ctx); err != nil {
 		t.Fatal(err)
 	}
-	if s, ok := again.status("web-0"); !ok || s.Phase != Stopped {
+	if s, ok := again.status("web-0"); !ok || s.Phase != vmspec.Stopped {
 		t.Errorf("after Shutdown: %+v", s)
 	}
 }
@@ -147,7 +149,7 @@ func testIncarnation(t *testing.T, r rig) {
 	next := r.vm
 	next.Incarnation = "2"
 	m.sync(t, next)
-	after := m.await(t, r, "web-0", "ready as 2", func(s Status) bool { return ready(s) && s.Incarnation == "2" })
+	after := m.await(t, r, "web-0", "ready as 2", func(s vmspec.Status) bool { return ready(s) && s.Incarnation == "2" })
 	if after.SSHHostKey == before.SSHHostKey {
 		t.Error("the host key is unchanged: the disk was not recreated")
 	}

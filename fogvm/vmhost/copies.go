@@ -14,6 +14,7 @@ import (
 	"github.com/formthefog/formation/fogvm/copies/disklog"
 	"github.com/formthefog/formation/fogvm/vmhost/internal/disks"
 	"github.com/formthefog/formation/fogvm/vmhost/internal/logged"
+	"github.com/formthefog/formation/fogvm/vmhost/internal/rundir"
 	"github.com/formthefog/formation/fogvm/vmhost/internal/shimwire"
 	"github.com/formthefog/formation/internal/durable"
 	"github.com/formthefog/formation/internal/wakeup"
@@ -97,7 +98,7 @@ func (m *Manager) CopyFiles(id, owner string, toFollow bool) (files disklog.File
 const copyFilesTimeout = time.Minute
 
 func (m *Manager) keepLogsIfAny(id string) {
-	if run := filepath.Join(m.cfg.Dir, id); durable.CanStat(filepath.Join(run, specFile)) {
+	if run := filepath.Join(m.cfg.Dir, id); durable.CanStat(filepath.Join(run, rundir.SpecFile)) {
 		m.keepLogs(id, run)
 	}
 }

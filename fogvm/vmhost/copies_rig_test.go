@@ -10,6 +10,7 @@ import (
 	"github.com/formthefog/formation/crdt/copyrules"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/fogvm/copies/disklog"
+	"github.com/formthefog/formation/fogvm/vmhost/vmspec"
 	"github.com/formthefog/formation/internal/codes"
 	"github.com/formthefog/formation/internal/testing/testwait"
 )
@@ -38,9 +39,9 @@ func newCopyNode(t *testing.T, r rig, number byte) *copyNode {
 }
 
 // copiedVM is a VM with volumes for a fake copyNode.
-func copiedVM(r rig) VM {
-	vm := withVolume(r.vm, MinDisk)
-	vm.Copied, vm.OwnerKey, vm.Pack, vm.DiskBytes, vm.Settings, vm.Guest.Hostname = true, "olga", "first", MinDisk, 7, "web"
+func copiedVM(r rig) vmspec.VM {
+	vm := withVolume(r.vm, vmspec.MinDisk)
+	vm.Copied, vm.OwnerKey, vm.Pack, vm.DiskBytes, vm.Settings, vm.Guest.Hostname = true, "olga", "first", vmspec.MinDisk, 7, "web"
 	return vm
 }
 
@@ -159,19 +160,21 @@ func (n *copyNode) followAtRest(holder *copyNode) {
 }
 
 // run waits until the VM is ready, and the Manager has noted that it has data.
-func (n *copyNode) run(vm VM) Status {
+func (n *copyNode) run(vm vmspec.VM) vmspec.Status {
 	n.t.Helper()
 	n.sync(n.t, vm)
-	return n.await(n.t, n.r, vm.ID, "ready", func(s Status) bool {
+	return n.await(n.t, n.r, vm.ID, "ready", func(s vmspec.Status) bool {
 		return ready(s) && s.HasData && s.Restart == vm.Restart && s.Incarnation == vm.Incarnation && s.Size == sizeOf(vm) && s.Restored == vm.Restore
 	})
 }
 
-func (n *copyNode) stop(vm VM) {
+func (n *copyNode) stop(vm vmspec.VM) {
 	n.t.Helper()
 	vm.Run = false
 	n.sync(n.t, vm)
-	n.await(n.t, n.r, vm.ID, "stopped", func(s Status) bool { return s.Phase == Stopped && (vm.Restore == "" || s.Restored == vm.Restore) })
+	n.await(n.t, n.r, vm.ID, "stopped", func(s vmspec.Status) bool {
+		return s.Phase == vmspec.Stopped && (vm.Restore == "" || s.Restored == vm.Restore)
+	})
 }
 
 func (n *copyNode) leave() {
@@ -195,7 +198,7 @@ func (n *copyNode) expect(root, volumes string) {
 }
 
 // copiedPair has a holder whose VM has stopped with the content "r1" and "v1", and a standby in step.
-func copiedPair(t *testing.T) (a, b *copyNode, vm VM) {
+func copiedPair(t *testing.T) (a, b *copyNode, vm vmspec.VM) {
 	tempInMemory(t)
 	a, b = newCopyNode(t, fakeRig(t), 1), newCopyNode(t, fakeRig(t), 2)
 	vm = copiedVM(a.r)

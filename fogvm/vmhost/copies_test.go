@@ -14,15 +14,19 @@ import (
 	"github.com/formthefog/formation/fogvm/vmhost/internal/blocks"
 	"github.com/formthefog/formation/fogvm/vmhost/internal/disks"
 	"github.com/formthefog/formation/fogvm/vmhost/internal/logged"
+	"github.com/formthefog/formation/fogvm/vmhost/internal/rundir"
+	"github.com/formthefog/formation/fogvm/vmhost/vmspec"
 	"github.com/formthefog/formation/internal/codes"
 	"github.com/formthefog/formation/internal/durable"
 	"github.com/formthefog/formation/internal/testing/testwait"
 )
 
-func awaitsCopy(s Status) bool { return s.Phase == Launching && s.Why.Code == codes.AwaitsCopy }
+func awaitsCopy(s vmspec.Status) bool {
+	return s.Phase == vmspec.Launching && s.Why.Code == codes.AwaitsCopy
+}
 
-func failedWith(text string) func(Status) bool {
-	return func(s Status) bool { return s.Phase == Failed && strings.Contains(s.Reason, text) }
+func failedWith(text string) func(vmspec.Status) bool {
+	return func(s vmspec.Status) bool { return s.Phase == vmspec.Failed && strings.Contains(s.Reason, text) }
 }
 
 func TestCopiedVMStartsOnlyWithARule(t *testing.T) {
@@ -37,7 +41,7 @@ func TestCopiedVMStartsOnlyWithARule(t *testing.T) {
 	n.sync(t, vm)
 	n.await(t, r, vm.ID, "waiting without a rule", awaitsCopy)
 	n.setRule(nil, true)
-	n.await(t, r, vm.ID, "showing the refusal", func(s Status) bool { return awaitsCopy(s) && s.Reason == "waits for n9" })
+	n.await(t, r, vm.ID, "showing the refusal", func(s vmspec.Status) bool { return awaitsCopy(s) && s.Reason == "waits for n9" })
 	if made, err := os.ReadDir(r.cfg.Dir); err != nil || len(made) > 0 {
 		t.Errorf("a refused VM has made %v: %v", made, err)
 	}
@@ -56,7 +60,7 @@ func TestStandbyTakesOverWithDisksAndNotes(t *testing.T) {
 	before := a.run(vm)
 	end := b.follow(a.runningLog())
 	a.write("r2", "v2")
-	vm = withVolume(vm, 2*MinDisk)
+	vm = withVolume(vm, 2*vmspec.MinDisk)
 	vm.Restart, vm.Pack = 1, "larger"
 	if s := a.run(vm); s.Launches != before.Launches {
 		t.Error("the VM was restarted to grow")
@@ -70,7 +74,7 @@ func TestStandbyTakesOverWithDisksAndNotes(t *testing.T) {
 	})
 	a.write("r3", "v3")
 	end()
-	if usage, err := MeasureDisk(b.r.cfg.Dir); err != nil || usage.Promised != 3*MinDisk || len(b.UnusedVolumes()) > 0 {
+	if usage, err := MeasureDisk(b.r.cfg.Dir); err != nil || usage.Promised != 3*vmspec.MinDisk || len(b.UnusedVolumes()) > 0 {
 		t.Errorf("the standby uses %+v, and lists %v as unused: %v", usage, b.UnusedVolumes(), err)
 	}
 
@@ -145,23 +149,23 @@ func TestCopyAfterARepairIsWhole(t *testing.T) {
 	compare := func() {
 		testwait.UntilNil(t, a.r.patience, "a comparison", func() error { return d.Log().Compare(t.Context()) })
 	}
-	m := &qemuProcess{disks: d}
-	m.forgetMarksAfterRepairs()
-	m.setBitmapMark("volumes", "first")
+	var m logged.Marks
+	m.ForgetAfterRepairs(d.Repairs())
+	m.Set("volumes", "first")
 	compare()
-	if !m.tracksChangesSince("volumes", "first") {
+	if !m.Tracks("volumes", "first", d.Repairs()) {
 		t.Error("a comparison without a repair has made the next copy whole")
 	}
-	damaged, err := os.OpenFile(filepath.Join(disks.VolumeDir(filepath.Join(b.r.cfg.Dir, vm.ID)), diskFile), os.O_WRONLY, 0)
+	damaged, err := os.OpenFile(filepath.Join(disks.VolumeDir(filepath.Join(b.r.cfg.Dir, vm.ID)), rundir.DiskFile), os.O_WRONLY, 0)
 	must(t, err)
 	_, err = damaged.WriteAt([]byte("rot"), 0)
 	must(t, errors.Join(err, damaged.Close()))
 	compare()
-	if m.tracksChangesSince("volumes", "first") {
+	if m.Tracks("volumes", "first", d.Repairs()) {
 		t.Error("the bitmap counts after a repair")
 	}
-	m.forgetMarksAfterRepairs()
-	if m.tracksChangesSince("volumes", "first") {
+	m.ForgetAfterRepairs(d.Repairs())
+	if m.Tracks("volumes", "first", d.Repairs()) {
 		t.Error("the next copy relies on the bitmap")
 	}
 }
@@ -170,7 +174,7 @@ func TestVMThatLeavesKeepsItsRootDiskWithTheCopy(t *testing.T) {
 	a, _, vm := copiedPair(t)
 	a.leave()
 	c := a.openCopy(false)
-	if state := c.State(); !state.Whole || state.Sizes[0] != MinDisk || len(a.AsideDisks()) > 0 {
+	if state := c.State(); !state.Whole || state.Sizes[0] != vmspec.MinDisk || len(a.AsideDisks()) > 0 {
 		t.Errorf("the copy is %+v, and %v are set aside", state, a.AsideDisks())
 	}
 	must(t, c.Close())
@@ -226,22 +230,22 @@ func TestACheckpointOfSmallerVolumesReturnsUnderCopies(t *testing.T) {
 	must(t, a.RequestRestore(vm.ID, "small"))
 	vm.Restart = 2 // its pack no longer asks for the larger volumes
 	a.sync(t, vm)
-	a.await(t, a.r, vm.ID, "ready", func(s Status) bool { return ready(s) && s.Restart == vm.Restart })
+	a.await(t, a.r, vm.ID, "ready", func(s vmspec.Status) bool { return ready(s) && s.Restart == vm.Restart })
 	a.expect("r2", "v1")
 }
 
 func TestRestoresReachTheStandby(t *testing.T) {
-	for name, restore := range map[string]func(t *testing.T, a *copyNode, vm *VM){
-		"a checkpoint": func(t *testing.T, a *copyNode, vm *VM) {
+	for name, restore := range map[string]func(t *testing.T, a *copyNode, vm *vmspec.VM){
+		"a checkpoint": func(t *testing.T, a *copyNode, vm *vmspec.VM) {
 			must(t, a.RequestRestoreWithDisk(vm.ID, "old", DiskTarget{Incarnation: vm.Incarnation, Pack: vm.Pack}))
 			vm.Restart++
 			a.run(*vm)
 		},
-		"an upload": func(t *testing.T, a *copyNode, vm *VM) {
+		"an upload": func(t *testing.T, a *copyNode, vm *vmspec.VM) {
 			upload(t, a, vm)
 			a.run(*vm)
 		},
-		"an upload of another disk while stopped": func(t *testing.T, a *copyNode, vm *VM) {
+		"an upload of another disk while stopped": func(t *testing.T, a *copyNode, vm *vmspec.VM) {
 			a.stop(*vm)
 			vm.Incarnation = "2"
 			upload(t, a, vm)
@@ -263,7 +267,7 @@ func TestRestoresReachTheStandby(t *testing.T) {
 	}
 }
 
-func upload(t *testing.T, n *copyNode, vm *VM) {
+func upload(t *testing.T, n *copyNode, vm *vmspec.VM) {
 	var data bytes.Buffer
 	must(t, n.SendCheckpointWithDisk(t.Context(), vm.ID, "old", &data, func(_, _ int64) error { return nil }))
 	vm.Restore = "backup"
@@ -326,7 +330,7 @@ func TestRemovedCopyLeavesWhatOnlyThisNodeHas(t *testing.T) {
 	a.leave()
 	must(t, errors.Join(a.SaveCopy(t.Context(), vm.ID, "test"), a.RemoveCopy(vm.ID, false)))
 	left := names(t, a.Manager, vm.ID)
-	if len(left) != 1 || left[0] == "mirrored" || durable.CanStat(filepath.Join(a.disks.VolumesOf(vm.ID), diskFile)) {
+	if len(left) != 1 || left[0] == "mirrored" || durable.CanStat(filepath.Join(a.disks.VolumesOf(vm.ID), rundir.DiskFile)) {
 		t.Fatalf("the volumes are left, or the checkpoints %q", left)
 	}
 	disk := filepath.Join(t.TempDir(), "disk")
@@ -403,7 +407,7 @@ func TestDisksAreBorrowedOnlyForWork(t *testing.T) {
 		vm.Restart++
 		vm.Run = false
 		a.sync(t, vm)
-		a.await(t, a.r, vm.ID, "stopped", func(s Status) bool { return s.Restart == vm.Restart })
+		a.await(t, a.r, vm.ID, "stopped", func(s vmspec.Status) bool { return s.Restart == vm.Restart })
 	}
 	a.change(func() {
 		if a.loans != 1 || a.lent {
@@ -456,7 +460,7 @@ func TestCrashWhileDisksChangeRoles(t *testing.T) {
 			n := newCopyNode(t, r, byte(c.on.self.ID))
 			n.setRule(nil, true)
 			copied := n.openCopy(false)
-			if state := copied.State(); !state.Whole || state.Sizes != [2]int64{MinDisk, MinDisk} {
+			if state := copied.State(); !state.Whole || state.Sizes != [2]int64{vmspec.MinDisk, vmspec.MinDisk} {
 				t.Fatalf("%s, crash %d: the copy is %+v", name, i, state)
 			}
 			must(t, copied.Close())

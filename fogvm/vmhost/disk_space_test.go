@@ -5,6 +5,8 @@ import (
 	"path/filepath"
 	"strings"
 	"testing"
+
+	"github.com/formthefog/formation/fogvm/vmhost/vmspec"
 )
 
 // The refusal comes before a VM is stopped or the disk is filled.
@@ -58,7 +60,7 @@ func TestDiskUsageCountsCheckpointsAndDisksSetAside(t *testing.T) {
 	grows("an automatic checkpoint", true)
 	must(h.t, h.release("second", "2"))
 	grows("a disk set aside", true)
-	if u, err := MeasureDisk(h.cfg.Dir); err != nil || u.Promised != 2*MinDisk || u.Retained == 0 || u.Reclaimable == 0 {
+	if u, err := MeasureDisk(h.cfg.Dir); err != nil || u.Promised != 2*vmspec.MinDisk || u.Retained == 0 || u.Reclaimable == 0 {
 		t.Errorf("%+v, %v", u, err)
 	}
 	must(h.t, h.disks.MarkVolumesLeft("web-0"))

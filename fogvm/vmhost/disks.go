@@ -7,6 +7,7 @@ import (
 
 	"github.com/formthefog/formation/fogvm/vmhost/internal/blocks"
 	"github.com/formthefog/formation/fogvm/vmhost/internal/disks"
+	"github.com/formthefog/formation/fogvm/vmhost/vmspec"
 	"github.com/formthefog/formation/internal/wakeup"
 )
 
@@ -113,12 +114,12 @@ func (m *Manager) ReceiveRestore(ctx context.Context, id, restore string, r io.R
 }
 
 // mostVolumeBytes limits the volumes that a restore brings, and is 0 for a VM without volumes.
-func (m *Manager) mostVolumeBytes(want VM, has Size) uint64 {
+func (m *Manager) mostVolumeBytes(want vmspec.VM, has vmspec.Size) uint64 {
 	size := max(want.VolumeBytes, has.VolumeBytes)
 	if size == 0 || m.cfg.MostVolumeBytes == nil {
 		return size
 	}
-	return max(size, m.cfg.MostVolumeBytes(want.ID, Size{DiskBytes: max(want.DiskBytes, has.DiskBytes), VolumeBytes: size}))
+	return max(size, m.cfg.MostVolumeBytes(want.ID, vmspec.Size{DiskBytes: max(want.DiskBytes, has.DiskBytes), VolumeBytes: size}))
 }
 
 // TakeCheckpointWithDisk is TakeCheckpoint for the volumes, if the VM has any, and the disk, at one

@@ -1,12 +1,10 @@
 // Package vmhost runs virtual machines and keeps them in their desired state.
 //
 // Manager.Sync receives the complete set of desired VMs. In the background the Manager prepares
-// disks and the initramfs, starts one keeper process per VM (RunShim, the body of `formd vm DIR`),
-// watches it, restarts VMs that die, and stops VMs that are no longer desired. The keeper starts the
-// VM's shim and its QEMU, and opens their files. The shim controls QEMU, and has the VM's user-mode
-// network, its console and log files and the control channel. It serves them on a unix socket in the
-// VM's run directory. A shim may be of an older version than the Manager, and then has no keeper, so
-// their protocol and files must stay compatible.
+// disks and the initramfs, starts one keeper process per VM, watches it, restarts VMs that die, and stops VMs that are
+// no longer desired. Package vmspec defines a VM and its status. The keeper (package keeper) starts the VM's shim
+// (internal/shim) and its QEMU. The shim serves the VM on a unix socket in its run directory (internal/shimwire and
+// internal/rundir). VMs outlive an upgrade, so that protocol and those files must stay compatible.
 //
 // Guarantees:
 //   - Sync is idempotent. Two VMs with different IDs never share a disk.

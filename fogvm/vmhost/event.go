@@ -69,15 +69,6 @@ const (
 // Causes lists every Cause.
 var Causes = []Cause{CauseAsked, CauseSignal, CauseQEMU, CausePanic, CausePowerOff, CauseBoot, CauseOther}
 
-// Prefixes of the reason that a shim gives when its VM ends. Older versions match on them.
-const (
-	endedPanic    = "the guest's kernel panicked"
-	endedPowerOff = "the guest powered itself off"
-	endedReset    = "the guest reset before its agent was up"
-	endedNoBoot   = "the guest did not come up"
-	endedSecrets  = "its secrets did not come"
-)
-
 // causeOf classifies the code with which a VM ended.
 func causeOf(code codes.Code) Cause {
 	return cmp.Or(map[codes.Code]Cause{

@@ -12,6 +12,7 @@ import (
 	"github.com/formthefog/formation/fogvm/guestwire"
 	"github.com/formthefog/formation/fogvm/vmhost/internal/disks"
 	"github.com/formthefog/formation/fogvm/vmhost/internal/launch"
+	"github.com/formthefog/formation/fogvm/vmhost/vmspec"
 	"github.com/formthefog/formation/internal/codes"
 	"github.com/formthefog/formation/internal/testing/testwait"
 )
@@ -70,10 +71,10 @@ func TestStartsAndFailuresEmitEvents(t *testing.T) {
 		}
 		return e
 	}
-	vm := VM{ID: "web-0", Incarnation: "1", Run: true, Kernel: "k", Initrd: "i", Lowers: []string{"l"},
-		VCPU: 1, MemoryBytes: MinMemory, DiskBytes: MinDisk, Guest: guestwire.Config{Hostname: "web"},
+	vm := vmspec.VM{ID: "web-0", Incarnation: "1", Run: true, Kernel: "k", Initrd: "i", Lowers: []string{"l"},
+		VCPU: 1, MemoryBytes: vmspec.MinMemory, DiskBytes: vmspec.MinDisk, Guest: guestwire.Config{Hostname: "web"},
 		Secrets: []guestwire.Secret{{Name: "key", Value: []byte("1")}, {Name: "old", Value: []byte("1")}, {Name: "same", Value: []byte("1")}}}
-	if err := m.Sync(ctx, []VM{vm}); err != nil {
+	if err := m.Sync(ctx, []vmspec.VM{vm}); err != nil {
 		t.Fatal(err)
 	}
 	next(Started, "")
@@ -81,14 +82,14 @@ func TestStartsAndFailuresEmitEvents(t *testing.T) {
 	next(Ended, CauseSignal)
 	next(Started, "")
 	vm.Secrets = []guestwire.Secret{{Name: "key", Value: []byte("2")}, {Name: "new", Value: []byte("1")}, {Name: "same", Value: []byte("1")}}
-	if err := m.Sync(ctx, []VM{vm}); err != nil {
+	if err := m.Sync(ctx, []vmspec.VM{vm}); err != nil {
 		t.Fatal(err)
 	}
 	if e := next(NewSecrets, ""); e.Reason != "key, new, old" {
 		t.Errorf("changed secrets: %q", e.Reason)
 	}
 	vm.Run = false
-	if err := m.Sync(ctx, []VM{vm}); err != nil {
+	if err := m.Sync(ctx, []vmspec.VM{vm}); err != nil {
 		t.Fatal(err)
 	}
 	next(Ended, CauseAsked)
@@ -97,7 +98,7 @@ func TestStartsAndFailuresEmitEvents(t *testing.T) {
 	must(t, errors.Join(disks.MarkData(filepath.Join(m.cfg.Dir, "web-0")), m.Sync(ctx, nil)))
 	testwait.Until(t, time.Minute, "disk set aside", func() bool { return len(m.AsideDisks()) == 1 })
 	vm.Run = true
-	if err := m.Sync(ctx, []VM{vm}); err != nil {
+	if err := m.Sync(ctx, []vmspec.VM{vm}); err != nil {
 		t.Fatal(err)
 	}
 	if since, err := time.Parse(time.RFC3339, next(DiskRestored, "").Reason); err != nil || time.Since(since) > time.Hour {
@@ -116,7 +117,7 @@ func TestRebootsEmitEvents(t *testing.T) {
 	}
 	w := newWorker(m, "web-0")
 	start := func(minute int) time.Time { return time.Unix(int64(minute)*60, 0) }
-	for _, s := range []Status{
+	for _, s := range []vmspec.Status{
 		{ShimPID: 7, StartedAt: start(1)},
 		{ShimPID: 7, StartedAt: start(2)}, // it hung, and its shim booted it again
 		{ShimPID: 7, StartedAt: start(2), AgentAt: start(3), PID: 8},

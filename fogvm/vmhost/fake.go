@@ -25,9 +25,11 @@ import (
 	"github.com/formthefog/formation/fogvm/vmhost/internal/guestnet"
 	"github.com/formthefog/formation/fogvm/vmhost/internal/logged"
 	"github.com/formthefog/formation/fogvm/vmhost/internal/meter"
+	"github.com/formthefog/formation/fogvm/vmhost/internal/movewire"
+	"github.com/formthefog/formation/fogvm/vmhost/internal/rundir"
 	"github.com/formthefog/formation/fogvm/vmhost/internal/shimwire"
 	"github.com/formthefog/formation/fogvm/vmhost/internal/sleep"
-	"github.com/formthefog/formation/fogvm/vmhost/internal/vmspec"
+	"github.com/formthefog/formation/fogvm/vmhost/vmspec"
 	"github.com/formthefog/formation/internal/durable"
 	"github.com/formthefog/formation/internal/lists"
 	"github.com/formthefog/formation/internal/wakeup"
@@ -40,7 +42,7 @@ const FakeClosedPort = 9
 // one Fake in turn, its VMs outlive each Manager, as real VMs do. The zero value is ready to use.
 type Fake struct {
 	// Script, if set, is called at each start and returns how the VM behaves.
-	Script func(vm VM) FakeRun
+	Script func(vm vmspec.VM) FakeRun
 	// Serve, if set, is the server behind every port of every VM; the default
 	// answers HTTP requests with "hello from ID\n" and echoes anything else.
 	Serve func(id string, port int, conn net.Conn)
@@ -104,7 +106,7 @@ func (f *Fake) Secrets(id string) []guestwire.Secret {
 
 // Ready returns the VMs that are ready and not paused for a move. They have the secrets that their programs would see:
 // the present files, and the variables of their start.
-func (f *Fake) Ready() (list []VM) {
+func (f *Fake) Ready() (list []vmspec.VM) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	for _, v := range f.vms {
@@ -135,7 +137,7 @@ func (f *Fake) Kill(id, reason string) bool {
 
 func (f *Fake) accelerator() (string, string) { return "fake", "" }
 
-func (f *Fake) start(_ context.Context, dir string, vm VM, rule *copyrules.Rule) (runningVM, error) {
+func (f *Fake) start(_ context.Context, dir string, vm vmspec.VM, rule *copyrules.Rule) (runningVM, error) {
 	run := FakeRunOf(vm.Guest.Entrypoint)
 	if f.Script != nil {
 		run = f.Script(vm)
@@ -144,11 +146,11 @@ func (f *Fake) start(_ context.Context, dir string, vm VM, rule *copyrules.Rule)
 		return nil, run.StartError
 	}
 	if vm.VolumeBytes > 0 {
-		if err := fakeDisk(filepath.Join(disks.VolumeDir(dir), diskFile), vm.VolumeBytes); err != nil {
+		if err := fakeDisk(filepath.Join(disks.VolumeDir(dir), rundir.DiskFile), vm.VolumeBytes); err != nil {
 			return nil, err
 		}
 	}
-	disk, err := os.OpenFile(filepath.Join(dir, diskFile), os.O_CREATE|os.O_RDWR, 0o600)
+	disk, err := os.OpenFile(filepath.Join(dir, rundir.DiskFile), os.O_CREATE|os.O_RDWR, 0o600)
 	if err != nil {
 		return nil, err
 	}
@@ -158,7 +160,7 @@ func (f *Fake) start(_ context.Context, dir string, vm VM, rule *copyrules.Rule)
 		output = "" // only the owner gets it
 	}
 	if err := errors.Join(disk.Truncate(int64(vm.DiskBytes)), disk.Close(), writeFakeLog(dir, vm, output),
-		durable.WriteJSON(filepath.Join(dir, specFile), vmspec.Spec{VM: vm, Rule: rule})); err != nil {
+		durable.WriteJSON(filepath.Join(dir, rundir.SpecFile), vmspec.Spec{VM: vm, Rule: rule})); err != nil {
 		return nil, err
 	}
 	durable.CrashPoint("defined")
@@ -177,7 +179,7 @@ func (f *Fake) start(_ context.Context, dir string, vm VM, rule *copyrules.Rule)
 	return v, nil
 }
 
-func (f *Fake) newVM(dir string, vm VM, run FakeRun) (*fakeVM, error) {
+func (f *Fake) newVM(dir string, vm vmspec.VM, run FakeRun) (*fakeVM, error) {
 	key, err := guestwire.NewHostKey()
 	if err != nil {
 		return nil, err
@@ -185,8 +187,8 @@ func (f *Fake) newVM(dir string, vm VM, run FakeRun) (*fakeVM, error) {
 	key = cmp.Or(vm.Guest.SSHHostKeySeed.Public(), key)
 	mesh, meshKey := f.meshOf(vm)
 	own, beside := strings.CutSuffix(dir, disks.NextSuffix)
-	v := &fakeVM{f: f, mesh: mesh, vm: vm, dir: own, run: run, meter: newMeter(vm, meter.Fake), memory: rand.Text(), changed: make(chan struct{}),
-		status: Status{ID: vm.ID, Incarnation: vm.Incarnation, Restart: vm.Restart, Phase: Launching, Accel: "fake",
+	v := &fakeVM{f: f, mesh: mesh, vm: vm, dir: own, run: run, meter: rundir.NewMeter(vm, meter.Fake), memory: rand.Text(), changed: make(chan struct{}),
+		status: vmspec.Status{ID: vm.ID, Incarnation: vm.Incarnation, Restart: vm.Restart, Phase: vmspec.Launching, Accel: "fake",
 			PID: os.Getpid(), ShimPID: os.Getpid(), StartedAt: time.Now(), AgentAt: time.Now(), SSHHostKey: key, MeshKey: meshKey, StartedBeside: beside}}
 	v.running, v.end = context.WithCancel(context.Background())
 	v.isNext.Store(beside)
@@ -211,8 +213,8 @@ func (f *Fake) forget(v *fakeVM) {
 	maps.DeleteFunc(f.vms, func(_ string, o *fakeVM) bool { return o == v })
 }
 
-func writeFakeLog(dir string, vm VM, output string) error {
-	log, err := vmlog.OpenWriter(logfile.LogAt(filepath.Join(dir, appLog)), logStartOf(vm))
+func writeFakeLog(dir string, vm vmspec.VM, output string) error {
+	log, err := vmlog.OpenWriter(logfile.LogAt(filepath.Join(dir, rundir.AppLog)), rundir.LogStartOf(vm))
 	if err != nil {
 		return err
 	}
@@ -250,11 +252,11 @@ func (f *Fake) adopt(_ context.Context, dir string) (runningVM, error) {
 type fakeVM struct {
 	dir   string
 	f     *Fake
-	vm    VM
+	vm    vmspec.VM
 	run   FakeRun
 	mesh  func(*MeshPort)
-	disks *logged.Disks // nil: it has no log
-	moves *moveServer   // nil without disks
+	disks *logged.Disks    // nil: it has no log
+	moves *movewire.Server // nil without disks
 	meter *meter.Meter
 	jobs  jobtable.Table
 	sleep sleep.Gate
@@ -270,9 +272,9 @@ type fakeVM struct {
 	memory   string
 	isMoving bool // it is paused for a move
 	stalled  bool
-	status   Status
+	status   vmspec.Status
 	secrets  []guestwire.Secret
-	held     Status        // the status to restore on resume; Phase is empty unless the VM is paused
+	held     vmspec.Status // the status to restore on resume; Phase is empty unless the VM is paused
 	changed  chan struct{} // closed and renewed at each change
 	once     sync.Once
 	sleeps   sync.Once
@@ -294,9 +296,11 @@ func (v *fakeVM) playScript() {
 func (v *fakeVM) playApp() {
 	switch {
 	case v.vm.Guest.Hold != nil:
-		v.updateStatus(func(s *Status) { s.Why.Code, s.Reason = v.vm.Guest.Hold.Code, v.vm.Guest.Hold.Reason })
+		v.updateStatus(func(s *vmspec.Status) { s.Why.Code, s.Reason = v.vm.Guest.Hold.Code, v.vm.Guest.Hold.Reason })
 	case v.run.Unhealthy != "":
-		v.updateStatus(func(s *Status) { s.Phase, s.Reason, s.Restarts = Unhealthy, v.run.Unhealthy, v.run.Restarts })
+		v.updateStatus(func(s *vmspec.Status) {
+			s.Phase, s.Reason, s.Restarts = vmspec.Unhealthy, v.run.Unhealthy, v.run.Restarts
+		})
 	case v.run.ReadyAfter == 0:
 		v.becomeReady()
 	default:
@@ -308,17 +312,17 @@ func (v *fakeVM) playApp() {
 }
 
 func (v *fakeVM) becomeReady() {
-	v.updateStatus(func(s *Status) {
+	v.updateStatus(func(s *vmspec.Status) {
 		if v.held.Phase != "" {
 			s = &v.held
 		}
-		if s.Phase == Launching {
-			s.Phase, s.Ready, s.ReadyAt = Running, true, time.Now()
+		if s.Phase == vmspec.Launching {
+			s.Phase, s.Ready, s.ReadyAt = vmspec.Running, true, time.Now()
 		}
 	})
 }
 
-func (v *fakeVM) updateStatus(change func(*Status)) {
+func (v *fakeVM) updateStatus(change func(*vmspec.Status)) {
 	v.mu.Lock()
 	defer v.mu.Unlock()
 	change(&v.status)
@@ -342,13 +346,13 @@ func (v *fakeVM) terminate(reason string) (ended bool) {
 		if err := v.reportWritten(reason == ""); err != nil {
 			reason = cmp.Or(reason, err.Error())
 		}
-		if err := v.meter.End(usageDirOf(v.dir)); err != nil {
+		if err := v.meter.End(rundir.UsageDirOf(v.dir)); err != nil {
 			reason = cmp.Or(reason, err.Error())
 		}
-		v.updateStatus(func(s *Status) {
-			s.Phase, s.Ready, s.Reason, s.PID, s.ShimPID, s.HeldUntil = Stopped, false, reason, 0, 0, 0
+		v.updateStatus(func(s *vmspec.Status) {
+			s.Phase, s.Ready, s.Reason, s.PID, s.ShimPID, s.HeldUntil = vmspec.Stopped, false, reason, 0, 0, 0
 			if reason != "" {
-				s.Phase = Failed
+				s.Phase = vmspec.Failed
 			}
 		})
 		v.end()
@@ -357,13 +361,13 @@ func (v *fakeVM) terminate(reason string) (ended bool) {
 	return ended
 }
 
-func (v *fakeVM) watch(ctx context.Context) <-chan Status {
-	out := make(chan Status)
+func (v *fakeVM) watch(ctx context.Context) <-chan vmspec.Status {
+	out := make(chan vmspec.Status)
 	go func() {
 		defer close(out)
 		for {
 			v.mu.Lock()
-			s, changed := showStall(v.status, v.stalled), v.changed
+			s, changed := shimwire.ShowStall(v.status, v.stalled), v.changed
 			v.mu.Unlock()
 			if !wakeup.Put(ctx, out, s) {
 				return
@@ -435,7 +439,7 @@ func (v *fakeVM) growDisks(to shimwire.Growth) error {
 		err = v.growDisk(logged.Volumes, to.VolumeBytes)
 	}
 	if err == nil {
-		v.updateStatus(func(s *Status) { s.Restart = to.Restart })
+		v.updateStatus(func(s *vmspec.Status) { s.Restart = to.Restart })
 	}
 	return err
 }
@@ -447,7 +451,7 @@ func (v *fakeVM) open(ctx context.Context, req shimwire.Request) (net.Conn, erro
 	if req.Op == shimwire.OpDial && req.Port == FakeClosedPort && v.f.Serve == nil {
 		return nil, ErrPortClosed
 	}
-	leave, err := enterFor(ctx, &v.sleep, req)
+	leave, err := shimwire.EnterFor(ctx, &v.sleep, req)
 	if err != nil {
 		return nil, err
 	}
@@ -472,7 +476,7 @@ func (v *fakeVM) open(ctx context.Context, req shimwire.Request) (net.Conn, erro
 				v.disks.ServeControl(context.Background(), theirs) // it ends with the log
 			}
 		case req.Op == shimwire.OpMove && v.moves != nil:
-			v.moves.serve(context.Background(), req.Move, theirs)
+			v.moves.Serve(context.Background(), req.Move, theirs)
 		case req.Op == shimwire.OpExec:
 			v.runCommand(*req.Exec, theirs)
 		case req.Op == shimwire.OpMesh:
@@ -488,7 +492,7 @@ func (v *fakeVM) open(ctx context.Context, req shimwire.Request) (net.Conn, erro
 
 func (v *fakeVM) copyVolumes(req shimwire.Request) shimwire.Reply {
 	dir, reply := disks.VolumeDir(v.dir), shimwire.Reply{Whole: true, Raw: true, Disk: req.DiskName != "", DiskWhole: true}
-	from := map[string]string{req.Name: filepath.Join(dir, diskFile), req.DiskName: filepath.Join(v.dir, diskFile)}
+	from := map[string]string{req.Name: filepath.Join(dir, rundir.DiskFile), req.DiskName: filepath.Join(v.dir, rundir.DiskFile)}
 	delete(from, "")
 	err := disks.CheckCopiesFit(slices.Collect(maps.Values(from)), req.Room)
 	for name, disk := range from {
@@ -503,7 +507,7 @@ func (v *fakeVM) copyVolumes(req shimwire.Request) shimwire.Reply {
 }
 
 // meshOf returns the guest's mesh handler and key. The key is empty if the VM is not on the mesh.
-func (f *Fake) meshOf(vm VM) (serve func(*MeshPort), key string) {
+func (f *Fake) meshOf(vm vmspec.VM) (serve func(*MeshPort), key string) {
 	var public [32]byte
 	serve = func(p *MeshPort) {
 		for err := error(nil); err == nil; {

@@ -18,6 +18,7 @@ import (
 	"github.com/formthefog/formation/fogvm/guestwire"
 	"github.com/formthefog/formation/fogvm/guestwire/ownerstream"
 	"github.com/formthefog/formation/fogvm/vmhost/internal/shimwire"
+	"github.com/formthefog/formation/fogvm/vmhost/vmspec"
 	"github.com/formthefog/formation/internal/codes"
 	"github.com/formthefog/formation/internal/wakeup"
 )
@@ -50,13 +51,13 @@ type fakeHeader struct {
 func (v *fakeVM) addGate() {
 	v.gate = &fakeGate{fakeVM: v, custody: custody.NewGuest(custody.GuestConfig{}), meshKey: v.status.MeshKey, headers: map[custody.DiskRole]*fakeHeader{}}
 	if v.status.SSHHostKey, v.status.MeshKey = "", ""; !v.vm.IsKeyKeeper() {
-		v.status.setReason(codes.AwaitsKey, "waits for its key")
+		v.status.SetReason(codes.AwaitsKey, "waits for its key")
 	}
 }
 
 // report changes what the guest says about itself, also while the VM is paused.
-func (g *fakeGate) report(change func(*Status)) {
-	g.updateStatus(func(s *Status) {
+func (g *fakeGate) report(change func(*vmspec.Status)) {
+	g.updateStatus(func(s *vmspec.Status) {
 		if g.held.Phase != "" {
 			s = &g.held
 		}
@@ -77,7 +78,7 @@ func (g *fakeGate) follow() {
 			err = g.boot(u)
 		}
 		if errors.Is(err, custody.ErrOlderDisk) {
-			g.report(func(s *Status) { s.setReason(codes.OlderDisk, err.Error()) })
+			g.report(func(s *vmspec.Status) { s.SetReason(codes.OlderDisk, err.Error()) })
 		} else if err != nil {
 			g.terminate(err.Error())
 		}
@@ -107,9 +108,9 @@ func (g *fakeGate) boot(u *custody.Unlocked) error {
 	if err != nil {
 		return err
 	}
-	g.report(func(s *Status) {
+	g.report(func(s *vmspec.Status) {
 		g.booted = u
-		s.setReason("", "")
+		s.SetReason("", "")
 		if s.SSHHostKey, s.MeshKey = guestwire.HostKeySeed(u.Key.HostKeySeed(u.Launch.Slot)).Public(), g.meshKey; s.MeshKey != "" {
 			s.MeshKeyProof = base64.RawStdEncoding.EncodeToString(u.Key.ProveMeshKey(u.Launch.Slot, s.MeshKey))
 		}
@@ -215,7 +216,7 @@ func (g *fakeGate) sendStatus(c *tls.Conn) {
 	g.mu.Lock()
 	s := g.status
 	g.mu.Unlock()
-	phase := map[Phase]guestwire.Phase{Running: guestwire.PhaseReady, Unhealthy: guestwire.PhaseUnhealthy}[s.Phase]
+	phase := map[vmspec.Phase]guestwire.Phase{vmspec.Running: guestwire.PhaseReady, vmspec.Unhealthy: guestwire.PhaseUnhealthy}[s.Phase]
 	_ = json.NewEncoder(c).Encode(guestwire.Status{Phase: cmp.Or(phase, guestwire.PhaseStarting), Reason: s.Reason, Why: s.Why, Restarts: s.Restarts}) // the client may be gone
 }
 

@@ -14,6 +14,9 @@ import (
 	"github.com/formthefog/formation/fogvm/guestwire"
 	"github.com/formthefog/formation/fogvm/vmhost/internal/disks"
 	"github.com/formthefog/formation/fogvm/vmhost/internal/logged"
+	"github.com/formthefog/formation/fogvm/vmhost/internal/movewire"
+	"github.com/formthefog/formation/fogvm/vmhost/internal/rundir"
+	"github.com/formthefog/formation/fogvm/vmhost/vmspec"
 	"github.com/formthefog/formation/internal/codes"
 	"github.com/formthefog/formation/internal/durable"
 )
@@ -68,8 +71,8 @@ func (v *fakeVM) openLog(rule *copyrules.Rule) error {
 }
 
 func (v *fakeVM) useDisks(d *logged.Disks) {
-	v.disks, v.moves = d, newMoveServer(v, d)
-	go v.disks.WatchStalls(v.running, func(stalled bool) { v.updateStatus(func(*Status) { v.stalled = stalled }) })
+	v.disks, v.moves = d, movewire.NewServer(v, d)
+	go v.disks.WatchStalls(v.running, func(stalled bool) { v.updateStatus(func(*vmspec.Status) { v.stalled = stalled }) })
 }
 
 func (v *fakeVM) growDisk(number int, size uint64) error {
@@ -109,13 +112,13 @@ func (v *fakeVM) reportWritten(isLast bool) error {
 	v.reporting.Lock()
 	defer v.reporting.Unlock()
 	dir, level := v.ownDir(), codes.WrittenNothing
-	if disks.IsWritten(filepath.Join(dir, diskFile)) && !v.vm.Guest.IsEphemeral() && !v.vm.Guest.IsLocked() {
+	if disks.IsWritten(filepath.Join(dir, rundir.DiskFile)) && !v.vm.Guest.IsEphemeral() && !v.vm.Guest.IsLocked() {
 		level = codes.WrittenData
 	}
 	var err error
-	v.updateStatus(func(s *Status) {
+	v.updateStatus(func(s *vmspec.Status) {
 		s.Written, s.HasWrittenAll, v.held.Written = level, isLast, level
-		err = durable.WriteJSON(filepath.Join(dir, stateFile), Status{Written: level, HasWrittenAll: isLast, Why: s.Why, Reason: s.Reason})
+		err = durable.WriteJSON(filepath.Join(dir, rundir.StateFile), vmspec.Status{Written: level, HasWrittenAll: isLast, Why: s.Why, Reason: s.Reason})
 	})
 	if errors.Is(err, fs.ErrNotExist) { // a live move has taken its folder
 		return nil

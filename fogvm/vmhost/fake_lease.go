@@ -3,18 +3,20 @@ package vmhost
 import (
 	"time"
 
+	"github.com/formthefog/formation/fogvm/vmhost/internal/shimwire"
+	"github.com/formthefog/formation/fogvm/vmhost/vmspec"
 	"github.com/formthefog/formation/internal/boottime"
 )
 
 // setLease lets the VM run until the given time, and then pauses it as a shim would.
 func (v *fakeVM) setLease(until time.Duration) {
-	v.updateStatus(func(s *Status) {
-		s.Fenced, s.HeldUntil = true, newLeaseEnd(s.HeldUntil, until)
+	v.updateStatus(func(s *vmspec.Status) {
+		s.Fenced, s.HeldUntil = true, shimwire.NewLeaseEnd(s.HeldUntil, until)
 		v.applyLease(s)
 	})
 }
 
-func (v *fakeVM) applyLease(s *Status) {
+func (v *fakeVM) applyLease(s *vmspec.Status) {
 	if s.ShimPID == 0 {
 		return // it has ended
 	}
@@ -22,10 +24,10 @@ func (v *fakeVM) applyLease(s *Status) {
 	switch paused := v.held.Phase != ""; {
 	case left <= 0 && !paused:
 		v.held = *s
-		s.Phase, s.Ready, s.Reason = Unhealthy, false, pausedReason
+		s.Phase, s.Ready, s.Reason = vmspec.Unhealthy, false, shimwire.PausedReason
 	case left > 0 && paused:
 		v.held.Fenced, v.held.HeldUntil = true, s.HeldUntil
-		*s, v.held = v.held, Status{}
+		*s, v.held = v.held, vmspec.Status{}
 	}
 	if left > 0 {
 		time.AfterFunc(left, func() { v.updateStatus(v.applyLease) })

@@ -4,6 +4,7 @@ import (
 	"cmp"
 
 	"github.com/formthefog/formation/fogvm/vmhost/internal/pressure"
+	"github.com/formthefog/formation/fogvm/vmhost/vmspec"
 )
 
 // SetMemoryUse gives the host so many bytes, and lets each VM occupy some. Until then, the host has plenty.
@@ -20,7 +21,7 @@ func (f *Fake) measureMemory() (pressure.Host, error) {
 	return pressure.Host{Total: total, Available: max(total-int64(len(f.vms))*int64(f.usedByEach), 0)}, nil
 }
 
-func (f *Fake) measureResident(Status) (uint64, error) {
+func (f *Fake) measureResident(vmspec.Status) (uint64, error) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	return f.usedByEach, nil

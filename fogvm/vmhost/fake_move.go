@@ -12,7 +12,8 @@ import (
 	"github.com/formthefog/formation/crdt/copyrules"
 	"github.com/formthefog/formation/fogvm/copies/livemove"
 	"github.com/formthefog/formation/fogvm/vmhost/internal/logged"
-	"github.com/formthefog/formation/fogvm/vmhost/internal/vmspec"
+	"github.com/formthefog/formation/fogvm/vmhost/internal/rundir"
+	"github.com/formthefog/formation/fogvm/vmhost/vmspec"
 	"github.com/formthefog/formation/internal/durable"
 )
 
@@ -38,7 +39,7 @@ func (v *fakeVM) runningMemory() (string, error) {
 	return v.memory, nil
 }
 
-func (f *Fake) receive(_ context.Context, _ string, vm VM, from vmspec.Arrival) (runningVM, error) {
+func (f *Fake) receive(_ context.Context, _ string, vm vmspec.VM, from vmspec.Arrival) (runningVM, error) {
 	v, err := f.newVM(from.RunDir, vm, FakeRun{})
 	if err != nil {
 		return nil, err
@@ -52,15 +53,15 @@ func (f *Fake) receive(_ context.Context, _ string, vm VM, from vmspec.Arrival) 
 type fakeArrival struct{ *fakeVM }
 
 func (a fakeArrival) stop(ctx context.Context, force bool) error {
-	a.moves.turn <- struct{}{} // the step has ended, with its connection
-	<-a.moves.turn
+	a.moves.Turn <- struct{}{} // the step has ended, with its connection
+	<-a.moves.Turn
 	if a.disks.Log() != nil {
 		return nil
 	}
 	return a.fakeVM.stop(ctx, force)
 }
 
-func (v *fakeVM) describeMachine(context.Context) (vmspec.Machine, error) {
+func (v *fakeVM) DescribeMachine(context.Context) (vmspec.Machine, error) {
 	if err := v.f.faultOf("describe-machine", v.vm.ID); err != nil {
 		return vmspec.Machine{}, err
 	}
@@ -72,7 +73,7 @@ func (v *fakeVM) describeMachine(context.Context) (vmspec.Machine, error) {
 	return vmspec.Machine{Type: "pc-q35-fake", Accel: "fake", Processor: v.f.Processor}, nil
 }
 
-func (v *fakeVM) saveMemory(_ context.Context, to *livemove.Stream) error {
+func (v *fakeVM) SaveMemory(_ context.Context, to *livemove.Stream) error {
 	v.mu.Lock()
 	v.isMoving = true
 	v.mu.Unlock()
@@ -80,39 +81,39 @@ func (v *fakeVM) saveMemory(_ context.Context, to *livemove.Stream) error {
 	return errors.Join(to.SendMemory(strings.NewReader(v.memory)), v.f.faultOf("save-memory", v.vm.ID))
 }
 
-func (v *fakeVM) loadMemory(_ context.Context, from *livemove.Stream) error {
+func (v *fakeVM) LoadMemory(_ context.Context, from *livemove.Stream) error {
 	var memory bytes.Buffer
 	if err := from.ReceiveMemory(&memory); err != nil {
 		return err
 	}
-	v.updateStatus(func(*Status) { v.memory = memory.String() })
+	v.updateStatus(func(*vmspec.Status) { v.memory = memory.String() })
 	return v.f.faultOf("load-memory", v.vm.ID)
 }
 
-func (v *fakeVM) describeGuest() (livemove.Frozen, error) {
+func (v *fakeVM) DescribeGuest() (livemove.Frozen, error) {
 	v.mu.Lock()
 	defer v.mu.Unlock()
 	guest, err := json.Marshal(v.status.StartedAt)
 	return livemove.Frozen{PausedAt: time.Now(), Guest: guest}, err
 }
 
-func (v *fakeVM) adoptRunDir(rule copyrules.Rule) error {
+func (v *fakeVM) AdoptRunDir(rule copyrules.Rule) error {
 	if err := v.f.faultOf("adopt-run-dir", v.vm.ID); err != nil {
 		return err
 	}
 	v.f.register(v.dir, v)
-	return errors.Join(v.reportWritten(false), writeFakeLog(v.dir, v.vm, ""), durable.WriteJSON(filepath.Join(v.dir, specFile), vmspec.Spec{VM: v.vm, Rule: &rule}))
+	return errors.Join(v.reportWritten(false), writeFakeLog(v.dir, v.vm, ""), durable.WriteJSON(filepath.Join(v.dir, rundir.SpecFile), vmspec.Spec{VM: v.vm, Rule: &rule}))
 }
 
-func (v *fakeVM) resume(guest json.RawMessage) (err error) {
-	v.updateStatus(func(s *Status) {
+func (v *fakeVM) Resume(guest json.RawMessage) (err error) {
+	v.updateStatus(func(s *vmspec.Status) {
 		v.isMoving = false
 		if guest != nil {
-			s.Phase, s.Ready, s.ReadyAt = Running, true, time.Now()
+			s.Phase, s.Ready, s.ReadyAt = vmspec.Running, true, time.Now()
 			err = json.Unmarshal(guest, &s.StartedAt)
 		}
 	})
 	return err
 }
 
-func (v *fakeVM) abandon(why string) { v.terminate(why) }
+func (v *fakeVM) Abandon(why string) { v.terminate(why) }

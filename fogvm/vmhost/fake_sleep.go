@@ -4,6 +4,7 @@ import (
 	"time"
 
 	"github.com/formthefog/formation/fogvm/vmhost/internal/sleep"
+	"github.com/formthefog/formation/fogvm/vmhost/vmspec"
 	"github.com/formthefog/formation/internal/wakeup"
 )
 
@@ -23,8 +24,8 @@ func (v *fakeVM) followSleep() {
 		if !isUp || !v.sleep.TryClose() {
 			continue
 		}
-		v.updateStatus(func(s *Status) { s.Asleep = true })
+		v.updateStatus(func(s *vmspec.Status) { s.Asleep = true })
 		v.sleep.AwaitRequest(v.running)
-		v.updateStatus(func(s *Status) { s.Asleep, s.WokenBy, s.Wakes = false, v.sleep.Open(), s.Wakes+1 })
+		v.updateStatus(func(s *vmspec.Status) { s.Asleep, s.WokenBy, s.Wakes = false, v.sleep.Open(), s.Wakes+1 })
 	}
 }

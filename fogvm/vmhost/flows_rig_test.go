@@ -14,6 +14,8 @@ import (
 	"time"
 
 	"github.com/formthefog/formation/fogvm/vmhost/internal/disks"
+	"github.com/formthefog/formation/fogvm/vmhost/internal/rundir"
+	"github.com/formthefog/formation/fogvm/vmhost/vmspec"
 	"github.com/formthefog/formation/internal/durable"
 	"github.com/formthefog/formation/internal/testing/testwait"
 )
@@ -23,7 +25,7 @@ import (
 type tableHost struct {
 	*Manager
 	t       *testing.T
-	vm      VM
+	vm      vmspec.VM
 	clock   time.Time
 	deleted map[string]bool // VMs whose instance is deleted
 	backup  bytes.Buffer
@@ -36,7 +38,7 @@ func newTableHost(t *testing.T, dir string) *tableHost {
 	h := &tableHost{t: t, vm: r.vm, clock: time.Date(2026, 1, 1, 12, 0, 0, 0, time.UTC), deleted: map[string]bool{}}
 	h.boot(dir)
 	must(h.t, h.converge())
-	must(h.t, writeRows(filepath.Join(dir, h.vm.ID, diskFile), 2))
+	must(h.t, writeRows(filepath.Join(dir, h.vm.ID, rundir.DiskFile), 2))
 	for _, n := range []int{3, 4, 8} { // a small change after a large one, and the reverse
 		h.insert(n)
 		must(h.t, h.TakeCheckpoint(t.Context(), h.vm.ID, "rows-"+strconv.Itoa(n), ""))
@@ -56,7 +58,7 @@ func (h *tableHost) boot(dir string) {
 
 // converge makes h.vm the only running VM.
 func (h *tableHost) converge() error {
-	must(h.t, h.Sync(h.t.Context(), []VM{h.vm}))
+	must(h.t, h.Sync(h.t.Context(), []vmspec.VM{h.vm}))
 	for _, s := range h.List() {
 		w := h.workers[s.ID]
 		testwait.Until(h.t, time.Minute, "the fake driver forgets the VM that exited", func() bool {
@@ -83,7 +85,9 @@ func (h *tableHost) replace(id string) {
 	must(h.t, h.converge())
 }
 
-func (h *tableHost) volumes() string { return filepath.Join(h.disks.VolumesOf(h.vm.ID), diskFile) }
+func (h *tableHost) volumes() string {
+	return filepath.Join(h.disks.VolumesOf(h.vm.ID), rundir.DiskFile)
+}
 
 func (h *tableHost) insert(upTo int) { must(h.t, writeRows(h.volumes(), upTo)) }
 
@@ -144,7 +148,7 @@ func (h *tableHost) checkpointRows() map[string]int {
 func (h *tableHost) noLeftovers() {
 	h.t.Helper()
 	must(h.t, filepath.WalkDir(filepath.Join(h.cfg.Dir, volumesDir), func(path string, _ fs.DirEntry, err error) error {
-		for _, prefix := range []string{".copy", ".new", diskFile + ".next", receivingPrefix} {
+		for _, prefix := range []string{".copy", ".new", rundir.DiskFile + ".next", receivingPrefix} {
 			if strings.HasPrefix(filepath.Base(path), prefix) {
 				h.t.Errorf("%s is left", path)
 			}

@@ -15,6 +15,8 @@ import (
 	"time"
 
 	"github.com/formthefog/formation/fogvm/vmhost/internal/blocks"
+	"github.com/formthefog/formation/fogvm/vmhost/internal/rundir"
+	"github.com/formthefog/formation/fogvm/vmhost/vmspec"
 	"github.com/formthefog/formation/internal/durable"
 	"github.com/formthefog/formation/internal/testing/testtier"
 )
@@ -70,7 +72,7 @@ func restoreBackup(h *tableHost) error {
 
 func firstDiskIsBack(h *tableHost) {
 	must(h.t, h.release("first", "1"))
-	if n := h.rows(filepath.Join(h.cfg.Dir, h.vm.ID, diskFile)); n != 2 {
+	if n := h.rows(filepath.Join(h.cfg.Dir, h.vm.ID, rundir.DiskFile)); n != 2 {
 		h.t.Errorf("the first disk has %d rows, want 2", n)
 	}
 }
@@ -143,7 +145,7 @@ var flows = []flow{
 		},
 		check: func(h *tableHost) {
 			h.wantRestored("web-0", 9)
-			if n := h.rows(filepath.Join(h.cfg.Dir, h.vm.ID, diskFile)); n != 2 {
+			if n := h.rows(filepath.Join(h.cfg.Dir, h.vm.ID, rundir.DiskFile)); n != 2 {
 				h.t.Errorf("the disk has %d rows, want the 2 of the deleted instance", n)
 			}
 		}},
@@ -202,7 +204,7 @@ func TestFlowsSurviveAKillAtEachStep(t *testing.T) {
 		t.Run(f.name, func(t *testing.T) {
 			type step struct {
 				name, dir string
-				vm        VM
+				vm        vmspec.VM
 			}
 			var steps []step
 			h := f.host(t, t.TempDir())

@@ -2,32 +2,29 @@ package vmhost
 
 import (
 	"testing"
-	"testing/synctest"
-	"time"
 
-	"github.com/formthefog/formation/fogvm/guestwire"
-	"github.com/formthefog/formation/internal/codes"
+	"github.com/formthefog/formation/fogvm/vmhost/vmspec"
 	"github.com/formthefog/formation/store/run"
 )
 
-func withVolume(vm VM, size uint64) VM {
+func withVolume(vm vmspec.VM, size uint64) vmspec.VM {
 	vm.VolumeBytes, vm.Guest.Volumes = size, []run.Volume{{Path: "/data", Bytes: size}}
 	return vm
 }
 
 func TestOnlyLargerDisksNeedNoRestart(t *testing.T) {
 	for name, c := range map[string]struct {
-		change   func(*VM)
+		change   func(*vmspec.VM)
 		launches int
 	}{
-		"a larger volume":             {func(vm *VM) { *vm = withVolume(*vm, 512<<20) }, 1},
-		"a larger disk":               {func(vm *VM) { vm.DiskBytes *= 2 }, 1},
-		"a larger disk and a restart": {func(vm *VM) { vm.DiskBytes, vm.Settings = 2<<30, 8 }, 2},
-		"a larger disk and new files": {func(vm *VM) { vm.DiskBytes, vm.Lowers = 2<<30, []string{"new"} }, 2},
-		"a second volume": {func(vm *VM) {
+		"a larger volume":             {func(vm *vmspec.VM) { *vm = withVolume(*vm, 512<<20) }, 1},
+		"a larger disk":               {func(vm *vmspec.VM) { vm.DiskBytes *= 2 }, 1},
+		"a larger disk and a restart": {func(vm *vmspec.VM) { vm.DiskBytes, vm.Settings = 2<<30, 8 }, 2},
+		"a larger disk and new files": {func(vm *vmspec.VM) { vm.DiskBytes, vm.Lowers = 2<<30, []string{"new"} }, 2},
+		"a second volume": {func(vm *vmspec.VM) {
 			vm.VolumeBytes, vm.Guest.Volumes = 512<<20, append(vm.Guest.Volumes, run.Volume{Path: "/more", Bytes: 256 << 20})
 		}, 2},
-		"the same sizes": {func(*VM) {}, 2},
+		"the same sizes": {func(*vmspec.VM) {}, 2},
 	} {
 		t.Run(name, func(t *testing.T) {
 			r := fakeRig(t)
@@ -39,7 +36,9 @@ func TestOnlyLargerDisksNeedNoRestart(t *testing.T) {
 			vm.Restart, vm.Pack = 1, "second"
 			c.change(&vm)
 			m.sync(t, vm)
-			changed := func(s Status) bool { return ready(s) && s.Restart == 1 && s.Pack == "second" && s.Size == sizeOf(vm) }
+			changed := func(s vmspec.Status) bool {
+				return ready(s) && s.Restart == 1 && s.Pack == "second" && s.Size == sizeOf(vm)
+			}
 			if s := m.await(t, r, vm.ID, "changed", changed); s.Launches != c.launches {
 				t.Errorf("%d launches, want %d", s.Launches, c.launches)
 			}
@@ -56,10 +55,10 @@ func TestDisksGrowWhileTheGuestRuns(t *testing.T) {
 	vm := withVolume(r.vm, 64<<20)
 	vm.Settings, vm.Guest.Entrypoint, vm.Guest.Expose = 7, nil, nil
 	m := r.manage(t)
-	apply := func() Status {
+	apply := func() vmspec.Status {
 		vm.Restart++
 		m.sync(t, vm)
-		return m.await(t, r, vm.ID, "ready", func(s Status) bool { return ready(s) && s.Restart == vm.Restart })
+		return m.await(t, r, vm.ID, "ready", func(s vmspec.Status) bool { return ready(s) && s.Restart == vm.Restart })
 	}
 	sums := map[string]string{}
 	checkpoint := func(name, script string) {
@@ -85,22 +84,4 @@ func TestDisksGrowWhileTheGuestRuns(t *testing.T) {
 			t.Errorf("checkpoint %s has %q, want %q", name, got, sums[name])
 		}
 	}
-}
-
-func TestAGrownDiskNoLongerCountsAsFull(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		full := guestwire.Status{Phase: guestwire.PhaseReady, Reason: "full", Why: codes.Why{Code: codes.DiskFull}}
-		s := &shim{keeper: testKeeper(t, t.TempDir()).answer, log: testLogger(t)}
-		s.applyGuestStatus(full)
-		time.AfterFunc(roomReportTime/2, func() { s.applyGuestStatus(guestwire.Status{Phase: guestwire.PhaseReady}) })
-		s.finishGrowth(t.Context(), 1)
-		if s.currentStatus().Restart != 1 || s.currentStatus().Reason != "" {
-			t.Errorf("after the growth, the status is %+v", s.currentStatus())
-		}
-		s.applyGuestStatus(full)
-		s.finishGrowth(t.Context(), 2)
-		if s.currentStatus().Restart != 2 {
-			t.Error("a disk that stays full has kept the growth from ending")
-		}
-	})
 }

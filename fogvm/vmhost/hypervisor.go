@@ -7,7 +7,7 @@ import (
 	"github.com/formthefog/formation/crdt/copyrules"
 	"github.com/formthefog/formation/fogvm/vmhost/internal/pressure"
 	"github.com/formthefog/formation/fogvm/vmhost/internal/shimwire"
-	"github.com/formthefog/formation/fogvm/vmhost/internal/vmspec"
+	"github.com/formthefog/formation/fogvm/vmhost/vmspec"
 )
 
 // hypervisor starts VMs that outlive the caller. dir is the VM's existing run directory. A
@@ -15,9 +15,9 @@ import (
 type hypervisor interface {
 	// start prepares dir, keeping an existing disk, and launches the VM. With a rule, the VM gets its
 	// disks through a log.
-	start(ctx context.Context, dir string, vm VM, rule *copyrules.Rule) (runningVM, error)
+	start(ctx context.Context, dir string, vm vmspec.VM, rule *copyrules.Rule) (runningVM, error)
 	// receive launches a paused VM without disks in dir, for the memory of a live move.
-	receive(ctx context.Context, dir string, vm VM, from vmspec.Arrival) (runningVM, error)
+	receive(ctx context.Context, dir string, vm vmspec.VM, from vmspec.Arrival) (runningVM, error)
 	// adopt finds the VM that runs in dir. ErrNotRunning means that there is none, and that only
 	// files in dir remain of an earlier one.
 	adopt(ctx context.Context, dir string) (runningVM, error)
@@ -25,14 +25,14 @@ type hypervisor interface {
 	accelerator() (name, warning string)
 	measureMemory() (pressure.Host, error)
 	// measureResident returns the bytes of the host's memory that a running VM occupies.
-	measureResident(Status) (uint64, error)
+	measureResident(vmspec.Status) (uint64, error)
 }
 
 // runningVM is the Manager's handle on a started VM.
 type runningVM interface {
 	// watch delivers the current status and each change. The channel closes when ctx ends, or when
 	// the VM has ended, after a last status with the Reason.
-	watch(ctx context.Context) <-chan Status
+	watch(ctx context.Context) <-chan vmspec.Status
 	// open starts a dial or exec stream.
 	open(ctx context.Context, req shimwire.Request) (net.Conn, error)
 	// call sends a request whose reply is only success or an error: authorize, secrets, hold, grow.

@@ -3,7 +3,6 @@ package vmhost
 import (
 	"cmp"
 	"context"
-	"fmt"
 	"io"
 	"iter"
 	"path/filepath"
@@ -11,8 +10,8 @@ import (
 	"time"
 
 	"github.com/formthefog/formation/fogvm/guestwire/vmlog"
-	"github.com/formthefog/formation/fogvm/vmhost/internal/disks"
-	"github.com/formthefog/formation/fogvm/vmhost/internal/vmspec"
+	"github.com/formthefog/formation/fogvm/vmhost/internal/rundir"
+	"github.com/formthefog/formation/fogvm/vmhost/vmspec"
 	"github.com/formthefog/formation/internal/durable"
 	"github.com/formthefog/formation/internal/wakeup"
 )
@@ -33,7 +32,9 @@ func (m *Manager) LogLines(ctx context.Context, id string, o LogOptions) (iter.S
 	}
 	q := vmlog.Query{Since: o.Since, Tail: o.Tail, Pack: o.Pack, Files: func() ([]vmlog.File, error) { return m.listLogFiles(id) }}
 	if o.Console {
-		q.Files = func() ([]vmlog.File, error) { return vmlog.FilesAt(filepath.Join(m.cfg.Dir, id, consoleLog), 0), nil }
+		q.Files = func() ([]vmlog.File, error) {
+			return vmlog.FilesAt(filepath.Join(m.cfg.Dir, id, rundir.ConsoleLog), 0), nil
+		}
 	}
 	if o.Follow {
 		q.Follow = func() bool { return m.hasWorker(id) }
@@ -106,12 +107,8 @@ func (m *Manager) listLogFiles(id string) ([]vmlog.File, error) {
 
 func logFilesIn(runDir string) (files []vmlog.File, owner string) {
 	var spec vmspec.Spec
-	_ = durable.ReadJSON(filepath.Join(runDir, specFile), &spec) // a log is readable without a definition
-	return vmlog.FilesAt(filepath.Join(runDir, appLog), logStartOf(spec.VM)), spec.VM.OwnerKey
-}
-
-func logStartOf(vm VM) vmlog.Start {
-	return vmlog.StartOf(vm.Pack, fmt.Sprint(disks.StartID(vm.Incarnation, vm.Restart), vm.Settings))
+	_ = durable.ReadJSON(filepath.Join(runDir, rundir.SpecFile), &spec) // a log is readable without a definition
+	return vmlog.FilesAt(filepath.Join(runDir, rundir.AppLog), rundir.LogStartOf(spec.VM)), spec.VM.OwnerKey
 }
 
 // keepLogs takes the entrypoint's output out of the run directory of a stopped VM. Call it before

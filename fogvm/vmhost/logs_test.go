@@ -7,6 +7,7 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/formthefog/formation/fogvm/vmhost/vmspec"
 	"github.com/formthefog/formation/internal/testing/testwait"
 )
 
@@ -22,13 +23,13 @@ func (m *managed) readLog(t *testing.T, o LogOptions) string {
 
 func TestLogsOutliveReleasesButNotTheInstance(t *testing.T) {
 	r := fakeRig(t)
-	r.cfg.Fake.Script = func(vm VM) FakeRun { return FakeRun{Output: "this is " + vm.Pack + "\n"} }
+	r.cfg.Fake.Script = func(vm vmspec.VM) FakeRun { return FakeRun{Output: "this is " + vm.Pack + "\n"} }
 	r.vm.OwnerKey = "owner"
 	m := r.manage(t)
 	for n, pack := range []string{"one", "two", "one"} {
 		r.vm.Incarnation, r.vm.Pack = pack, pack
 		m.sync(t, r.vm)
-		m.await(t, r, "web-0", "ready", func(s Status) bool { return ready(s) && s.Incarnation == pack })
+		m.await(t, r, "web-0", "ready", func(s vmspec.Status) bool { return ready(s) && s.Incarnation == pack })
 		if got := m.readLog(t, LogOptions{}); strings.Count(got, "\n") != n+1 {
 			t.Fatalf("after %d releases: %q", n+1, got)
 		}
@@ -54,17 +55,4 @@ func TestLogsOutliveReleasesButNotTheInstance(t *testing.T) {
 		left, err := os.ReadDir(filepath.Join(r.cfg.Dir, keptLogsDir))
 		return err == nil && len(left) == 0
 	})
-}
-
-func TestShimCountsStoredOutputUpToTheLastLineBreak(t *testing.T) {
-	var s shim
-	counter := lineCounter{to: io.Discard, complete: &s.storedOutput}
-	for _, step := range []struct {
-		text string
-		want int64
-	}{{"on", 0}, {"e\ntw", 4}, {"o", 4}, {"\nthree\n", 14}} {
-		if _, err := io.WriteString(&counter, step.text); err != nil || s.storedOutput.Load() != step.want {
-			t.Errorf("after %q: %d bytes, %v; want %d", step.text, s.storedOutput.Load(), err, step.want)
-		}
-	}
 }

@@ -6,15 +6,16 @@ import (
 	"io"
 	"log/slog"
 	"os"
-	"os/exec"
 	"path/filepath"
 	"sync"
 	"sync/atomic"
 	"testing"
 	"time"
 
-	"github.com/formthefog/formation/fogvm/guestwire"
-	"github.com/formthefog/formation/internal/testing/testtier"
+	"github.com/formthefog/formation/fogvm/vmhost/internal/rundir"
+	"github.com/formthefog/formation/fogvm/vmhost/internal/vmtest"
+	"github.com/formthefog/formation/fogvm/vmhost/vmproc"
+	"github.com/formthefog/formation/fogvm/vmhost/vmspec"
 	"github.com/formthefog/formation/internal/testing/testwait"
 )
 
@@ -23,7 +24,7 @@ const shimVerb = "fogvm-test-shim"
 
 func TestMain(m *testing.M) {
 	if len(os.Args) == 3 && os.Args[1] == shimVerb {
-		if err := RunShim(context.Background(), os.Args[2]); err != nil {
+		if err := vmproc.Run(context.Background(), os.Args[2]); err != nil {
 			fmt.Fprintln(os.Stderr, err)
 			os.Exit(1)
 		}
@@ -66,7 +67,7 @@ func testLogger(t testing.TB) *slog.Logger {
 // rig is one driver under test: the same suite runs on all of them.
 type rig struct {
 	cfg Config
-	vm  VM // a VM that becomes ready, listening on port 8080
+	vm  vmspec.VM // a VM that becomes ready, listening on port 8080
 	// patience limits a boot.
 	patience time.Duration
 	real     bool
@@ -76,7 +77,7 @@ type rig struct {
 func fakeRig(t testing.TB) rig {
 	return rig{
 		cfg: Config{Dir: t.TempDir(), Driver: DriverFake, Fake: &Fake{}, Backoff: 20 * time.Millisecond, Logger: testLogger(t)},
-		vm: VM{ID: "web-0", Incarnation: "1", Run: true, Kernel: "k", Initrd: "i", Lowers: []string{"l"},
+		vm: vmspec.VM{ID: "web-0", Incarnation: "1", Run: true, Kernel: "k", Initrd: "i", Lowers: []string{"l"},
 			VCPU: 1, MemoryBytes: 512 << 20, DiskBytes: 1 << 30},
 		patience: 5 * time.Second,
 	}
@@ -85,62 +86,25 @@ func fakeRig(t testing.TB) rig {
 // binDir holds the programs that the tests build.
 var binDir string
 
-var guestBinary = sync.OnceValues(func() (string, error) {
-	path := filepath.Join(binDir, "form-guest")
-	cmd := exec.Command("go", "build", "-trimpath", "-ldflags=-s -w", "-o", path, "github.com/formthefog/formation/cmd/form-guest")
-	cmd.Env = append(os.Environ(), "CGO_ENABLED=0")
-	if out, err := cmd.CombinedOutput(); err != nil {
-		return "", fmt.Errorf("%w: %s", err, out)
-	}
-	return path, nil
-})
+var guestBinary = sync.OnceValues(func() (string, error) { return vmtest.BuildAgent(binDir) })
 
-// qemuRig needs FORMATION_VM_BASE: a folder with vmlinuz, modules.cpio and
-// rootfs.sqfs (the entries of a base), and layer-N.sqfs where the base itself has
-// no python3 (topmost first). scripts/fixtures.sh makes one.
+// qemuRig skips the test where there are no real VMs.
 func qemuRig(t testing.TB) rig {
-	base := testtier.NeedPrepared(t, "FORMATION_VM_BASE")
+	vm := vmtest.NewVM(t)
 	binary, err := guestBinary()
 	if err != nil {
 		t.Fatal(err)
 	}
-	lowers, err := filepath.Glob(filepath.Join(base, "layer-*.sqfs")) // sorted
-	if err != nil {
-		t.Fatal(err)
-	}
-	lowers = append(lowers, filepath.Join(base, "rootfs.sqfs"))
 	// A deep folder: longer than a unix socket's path may be.
 	dir := filepath.Join(t.TempDir(), "a-data-directory-with-a-long-name", "and-another-one-below-it-so-that-sun-path-is-exceeded", "vms")
 	t.Cleanup(func() { killVMs(t, dir) })
 	return rig{
 		cfg: Config{Dir: dir, Driver: DriverQEMU, ShimCommand: []string{os.Args[0], shimVerb}, GuestBinary: binary, Templates: "off",
 			Backoff: 100 * time.Millisecond, Logger: testLogger(t)},
-		vm: VM{ID: "web-0", Incarnation: "1", Run: true, Kernel: filepath.Join(base, "vmlinuz"),
-			Initrd: filepath.Join(base, "modules.cpio"), Lowers: lowers,
-			VCPU: 1, MemoryBytes: 512 << 20, DiskBytes: 1 << 30,
-			Guest: guestwire.Config{Hostname: "web", Name: "web", Instance: "abc",
-				Users:      []guestwire.User{{Name: "bigdog", Sudo: true, DisableRoot: true}},
-				Env:        []guestwire.EnvVar{{Key: "GREETING", Value: "hello 'fog'"}, {Scope: "user:bigdog", Key: "BONE", Value: "two words"}},
-				Workdir:    "/app",
-				Entrypoint: []string{"python3", "-c", serverScript},
-				Expose:     []guestwire.Port{{Port: 8080, Proto: "tcp"}},
-			}},
+		vm:       vm,
 		patience: 6 * time.Minute, real: true, // on a busy host, a guest may need its third boot
 	}
 }
-
-// serverScript answers HTTP on 8080 with its environment, as the fake does with its ID.
-const serverScript = `
-import os, socket
-s = socket.create_server(("0.0.0.0", 8080))
-print("serving in", os.getcwd(), flush=True)
-while True:
-    c, _ = s.accept()
-    c.recv(4096)
-    body = ("hello from " + os.environ["FORMATION_NAME"] + "-" + os.environ["FORMATION_SLOT"] + "\n").encode()
-    c.sendall(b"HTTP/1.1 200 OK\r\nContent-Length: %d\r\nConnection: close\r\n\r\n%s" % (len(body), body))
-    c.close()
-`
 
 // managed runs a Manager for the test's time.
 type managed struct {
@@ -188,29 +152,29 @@ func (x *managed) end(t testing.TB) {
 	x.done = nil
 }
 
-func (x *managed) sync(t testing.TB, vms ...VM) {
+func (x *managed) sync(t testing.TB, vms ...vmspec.VM) {
 	t.Helper()
 	if err := x.Sync(context.Background(), vms); err != nil {
 		t.Fatal(err)
 	}
 }
 
-func (x *managed) status(id string) (Status, bool) {
+func (x *managed) status(id string) (vmspec.Status, bool) {
 	for _, s := range x.List() {
 		if s.ID == id {
 			return s, true
 		}
 	}
-	return Status{}, false
+	return vmspec.Status{}, false
 }
 
-func (x *managed) await(t testing.TB, r rig, id, what string, cond func(Status) bool) (s Status) {
+func (x *managed) await(t testing.TB, r rig, id, what string, cond func(vmspec.Status) bool) (s vmspec.Status) {
 	t.Helper()
 	done := false
 	defer func() {
 		if !done {
-			console, _ := os.ReadFile(filepath.Join(r.cfg.Dir, id, consoleLog))
-			shim, _ := os.ReadFile(filepath.Join(r.cfg.Dir, id, shimLog))
+			console, _ := os.ReadFile(filepath.Join(r.cfg.Dir, id, rundir.ConsoleLog))
+			shim, _ := os.ReadFile(filepath.Join(r.cfg.Dir, id, rundir.ShimLog))
 			t.Logf("%+v\nconsole:\n%s\nshim:\n%s", s, console, shim)
 		}
 	}()
@@ -222,7 +186,7 @@ func (x *managed) await(t testing.TB, r rig, id, what string, cond func(Status) 
 	return s
 }
 
-func ready(s Status) bool { return s.Phase == Running && s.Ready }
+func ready(s vmspec.Status) bool { return s.Phase == vmspec.Running && s.Ready }
 
 // must ends the test if a step of its set-up has failed.
 func must(t testing.TB, err error) {

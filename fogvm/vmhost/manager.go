@@ -23,7 +23,9 @@ import (
 	"github.com/formthefog/formation/fogvm/guestwire/vmlog"
 	"github.com/formthefog/formation/fogvm/vmhost/internal/disks"
 	"github.com/formthefog/formation/fogvm/vmhost/internal/launch"
+	"github.com/formthefog/formation/fogvm/vmhost/internal/rundir"
 	"github.com/formthefog/formation/fogvm/vmhost/internal/shimwire"
+	"github.com/formthefog/formation/fogvm/vmhost/vmspec"
 	"github.com/formthefog/formation/internal/lists"
 	"github.com/formthefog/formation/internal/wakeup"
 )
@@ -52,10 +54,10 @@ type Manager struct {
 	copiesEnded chan struct{} // wakes tidyCopies; buffered
 
 	mu          sync.Mutex
-	desired     map[string]VM     // nil until the next Sync: VMs are left alone
-	invalid     map[string]Status // desired VMs that failed validation
-	expected    []VM              // see Expect
-	draining    bool              // Shutdown: stop everything, keep disks
+	desired     map[string]vmspec.VM     // nil until the next Sync: VMs are left alone
+	invalid     map[string]vmspec.Status // desired VMs that failed validation
+	expected    []vmspec.VM              // see Expect
+	draining    bool                     // Shutdown: stop everything, keep disks
 	shortage    Shortage
 	workers     map[string]*worker
 	nextWorkers map[string]*worker          // of the VMs that run beside those of workers
@@ -77,7 +79,7 @@ func New(cfg Config) (*Manager, error) {
 		cfg.Backoff = time.Second
 	}
 	m := &Manager{cfg: cfg, log: cfg.Logger, changed: make(chan struct{}, 1), wake: make(chan struct{}, 1),
-		invalid: map[string]Status{}, workers: map[string]*worker{}, nextWorkers: map[string]*worker{}}
+		invalid: map[string]vmspec.Status{}, workers: map[string]*worker{}, nextWorkers: map[string]*worker{}}
 	m.keptLogs.Dir, m.deletions = filepath.Join(dir, keptLogsDir), make(chan struct{}, 1)
 	m.copiesEnded, m.vmsChanged = make(chan struct{}, 1), make(chan struct{}, 1)
 	m.crowdCheck.Interval = 50 * time.Millisecond
@@ -135,7 +137,7 @@ func (m *Manager) adoptRunDirs() error {
 			inUse[w.have.Initramfs] = true
 		}
 	}
-	if err := launch.CleanCache(filepath.Join(m.cfg.Dir, cacheDir), inUse); err != nil {
+	if err := launch.CleanCache(filepath.Join(m.cfg.Dir, rundir.CacheDir), inUse); err != nil {
 		m.log.Warn("cannot clean the initramfs cache", "err", err)
 	}
 	return nil
@@ -178,7 +180,7 @@ func (m *Manager) allWorkers() []*worker {
 }
 
 // addWorkers creates the workers that a desired VM lacks. The caller holds m.mu.
-func (m *Manager) addWorkers(vm VM) {
+func (m *Manager) addWorkers(vm vmspec.VM) {
 	if m.workers[vm.ID] == nil {
 		m.workers[vm.ID] = newWorker(m, vm.ID)
 	}
@@ -213,15 +215,15 @@ func (m *Manager) retireWorker(w *worker) {
 // An invalid VM does not affect the others. If it exists already, it keeps its last valid
 // definition; otherwise it is listed as Failed. Either way its Reason has the error. Sync returns
 // an error if an ID is listed twice.
-func (m *Manager) Sync(ctx context.Context, desired []VM) error {
+func (m *Manager) Sync(ctx context.Context, desired []vmspec.VM) error {
 	if err := ctx.Err(); err != nil {
 		return err
 	}
-	want := make(map[string]VM, len(desired))
-	invalid := map[string]Status{}
+	want := make(map[string]vmspec.VM, len(desired))
+	invalid := map[string]vmspec.Status{}
 	for _, vm := range desired {
 		if err := validateDesired(vm); err != nil {
-			invalid[vm.ID] = Status{ID: vm.ID, Incarnation: vm.Incarnation, Restart: vm.Restart, Phase: Failed, Reason: err.Error()}
+			invalid[vm.ID] = vmspec.Status{ID: vm.ID, Incarnation: vm.Incarnation, Restart: vm.Restart, Phase: vmspec.Failed, Reason: err.Error()}
 			continue
 		}
 		if _, twice := want[vm.ID]; twice {
@@ -264,11 +266,11 @@ func (m *Manager) Sync(ctx context.Context, desired []VM) error {
 func (m *Manager) Hold() {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	m.desired, m.invalid = nil, map[string]Status{}
+	m.desired, m.invalid = nil, map[string]vmspec.Status{}
 }
 
 // validateDesired is Validate, except that a VM that is not to run needs only a valid ID.
-func validateDesired(v VM) error {
+func validateDesired(v vmspec.VM) error {
 	if !v.Run && disks.IDPattern.MatchString(v.ID) {
 		return nil
 	}
@@ -276,12 +278,12 @@ func validateDesired(v VM) error {
 }
 
 // desiredVM returns the desired state for a worker. known is false until there is a valid one.
-func (m *Manager) desiredVM(id string) (vm VM, listed, known bool) {
+func (m *Manager) desiredVM(id string) (vm vmspec.VM, listed, known bool) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	vm, listed = m.desired[id]
 	if m.draining {
-		vm = VM{ID: id}
+		vm = vmspec.VM{ID: id}
 		if w := m.workers[id]; w != nil {
 			vm.Incarnation = w.currentStatus().Incarnation
 		}
@@ -292,10 +294,10 @@ func (m *Manager) desiredVM(id string) (vm VM, listed, known bool) {
 }
 
 // List returns the status of every desired or still existing VM, sorted by ID.
-func (m *Manager) List() []Status {
+func (m *Manager) List() []vmspec.Status {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	out := make([]Status, 0, len(m.workers))
+	out := make([]vmspec.Status, 0, len(m.workers))
 	for id, w := range m.workers {
 		s := w.currentStatus()
 		s.Next = m.nextStatusLocked(id)
@@ -304,8 +306,8 @@ func (m *Manager) List() []Status {
 				s.Reason += "; "
 			}
 			s.Reason += "left as it was: " + rejected.Reason
-			if s.Phase == Stopped {
-				s.Phase = Failed
+			if s.Phase == vmspec.Stopped {
+				s.Phase = vmspec.Failed
 			}
 		}
 		out = append(out, s)
@@ -315,7 +317,7 @@ func (m *Manager) List() []Status {
 			out = append(out, s)
 		}
 	}
-	slices.SortFunc(out, func(a, b Status) int { return cmp.Compare(a.ID, b.ID) })
+	slices.SortFunc(out, func(a, b vmspec.Status) int { return cmp.Compare(a.ID, b.ID) })
 	return out
 }
 
@@ -337,7 +339,7 @@ func (m *Manager) Shutdown(ctx context.Context) error {
 	m.mu.Unlock()
 	for {
 		m.mu.Lock()
-		busy := lists.Count(m.allWorkers(), func(w *worker) bool { return w.currentVM() != nil || w.currentStatus().Phase != Stopped })
+		busy := lists.Count(m.allWorkers(), func(w *worker) bool { return w.currentVM() != nil || w.currentStatus().Phase != vmspec.Stopped })
 		m.mu.Unlock()
 		if busy == 0 {
 			return nil
@@ -417,7 +419,7 @@ func (m *Manager) Exec(ctx context.Context, id string, req guestwire.ExecRequest
 		stream.Close()
 	})
 	defer stop()
-	relayExec(conn, stream)
+	shimwire.RelayExec(conn, stream)
 	return nil
 }
 
@@ -451,7 +453,7 @@ func (m *Manager) Pause(ctx context.Context, id string) error {
 	if err != nil {
 		return err
 	}
-	if err := inst.call(ctx, shimwire.Request{Op: shimwire.OpHold, Until: endLease}); err != nil {
+	if err := inst.call(ctx, shimwire.Request{Op: shimwire.OpHold, Until: shimwire.EndLease}); err != nil {
 		return fmt.Errorf("pause %s: %w", id, err)
 	}
 	return nil

@@ -12,6 +12,8 @@ import (
 
 	"pgregory.net/rapid"
 
+	"github.com/formthefog/formation/fogvm/vmhost/internal/rundir"
+	"github.com/formthefog/formation/fogvm/vmhost/vmspec"
 	"github.com/formthefog/formation/internal/testing/testwait"
 )
 
@@ -24,14 +26,14 @@ func TestDeadVMIsRelaunchedWithBackoff(t *testing.T) {
 		if !r.cfg.Fake.Kill("web-0", "pulled the plug") {
 			t.Fatal("not running")
 		}
-		m.await(t, r, "web-0", fmt.Sprintf("launched %d times", n), func(s Status) bool { return ready(s) && s.Launches == n })
+		m.await(t, r, "web-0", fmt.Sprintf("launched %d times", n), func(s vmspec.Status) bool { return ready(s) && s.Launches == n })
 	}
 }
 
 func TestFailureIsShownUntilTheVMRunsAgain(t *testing.T) {
 	r := fakeRig(t)
 	starts := 0
-	r.cfg.Fake.Script = func(VM) FakeRun {
+	r.cfg.Fake.Script = func(vmspec.VM) FakeRun {
 		if starts++; starts%2 == 0 {
 			return FakeRun{ReadyAfter: time.Hour}
 		}
@@ -41,22 +43,22 @@ func TestFailureIsShownUntilTheVMRunsAgain(t *testing.T) {
 	m.sync(t, r.vm)
 	m.await(t, r, "web-0", "ready", ready)
 	r.cfg.Fake.Kill("web-0", "the guest's kernel panicked")
-	m.await(t, r, "web-0", "starting again and showing why it failed", func(s Status) bool {
-		return s.Phase == Launching && s.Launches == 2 && !s.AgentAt.IsZero() && s.Reason == "it starts again after a failure: the guest's kernel panicked"
+	m.await(t, r, "web-0", "starting again and showing why it failed", func(s vmspec.Status) bool {
+		return s.Phase == vmspec.Launching && s.Launches == 2 && !s.AgentAt.IsZero() && s.Reason == "it starts again after a failure: the guest's kernel panicked"
 	})
 	if !r.cfg.Fake.Kill("web-0", "QEMU ended") {
 		t.Fatal("not running")
 	}
-	m.await(t, r, "web-0", "ready with no failure reason", func(s Status) bool { return ready(s) && s.Launches == 3 && s.Reason == "" })
+	m.await(t, r, "web-0", "ready with no failure reason", func(s vmspec.Status) bool { return ready(s) && s.Launches == 3 && s.Reason == "" })
 	r.vm.Restart++
 	m.sync(t, r.vm)
-	m.await(t, r, "web-0", "restarting with no failure reason", func(s Status) bool { return s.Phase == Launching && s.Launches == 4 && s.Reason == "" })
+	m.await(t, r, "web-0", "restarting with no failure reason", func(s vmspec.Status) bool { return s.Phase == vmspec.Launching && s.Launches == 4 && s.Reason == "" })
 }
 
 func TestFailedStartSaysWhyAndIsRetried(t *testing.T) {
 	r := fakeRig(t)
 	starts := 0
-	r.cfg.Fake.Script = func(VM) FakeRun {
+	r.cfg.Fake.Script = func(vmspec.VM) FakeRun {
 		if starts++; starts < 3 {
 			return FakeRun{StartError: errors.New("no room")}
 		}
@@ -64,7 +66,7 @@ func TestFailedStartSaysWhyAndIsRetried(t *testing.T) {
 	}
 	m := r.manage(t)
 	m.sync(t, r.vm)
-	m.await(t, r, "web-0", "failed with the start error as its reason", func(s Status) bool { return s.Phase == Failed && strings.Contains(s.Reason, "no room") })
+	m.await(t, r, "web-0", "failed with the start error as its reason", func(s vmspec.Status) bool { return s.Phase == vmspec.Failed && strings.Contains(s.Reason, "no room") })
 	m.await(t, r, "web-0", "ready", ready)
 }
 
@@ -75,10 +77,10 @@ func TestInvalidVMDoesNotHinderOthers(t *testing.T) {
 	bad.ID, bad.VCPU = "bad-0", 0
 	m.sync(t, bad, r.vm)
 	m.await(t, r, "web-0", "ready", ready)
-	if s, ok := m.status("bad-0"); !ok || s.Phase != Failed || !strings.Contains(s.Reason, "vCPU") {
+	if s, ok := m.status("bad-0"); !ok || s.Phase != vmspec.Failed || !strings.Contains(s.Reason, "vCPU") {
 		t.Errorf("got %+v", s)
 	}
-	if err := m.Sync(context.Background(), []VM{r.vm, r.vm}); err == nil {
+	if err := m.Sync(context.Background(), []vmspec.VM{r.vm, r.vm}); err == nil {
 		t.Error("Sync accepted two VMs with the same ID")
 	}
 }
@@ -94,7 +96,7 @@ func TestInvalidUpdateLeavesTheVMAlone(t *testing.T) {
 	check := func(m *managed) {
 		t.Helper()
 		m.sync(t, faulty)
-		s := m.await(t, r, "web-0", "ready and reporting the invalid update", func(s Status) bool { return ready(s) && strings.Contains(s.Reason, "memory") })
+		s := m.await(t, r, "web-0", "ready and reporting the invalid update", func(s vmspec.Status) bool { return ready(s) && strings.Contains(s.Reason, "memory") })
 		if !s.StartedAt.Equal(before.StartedAt) || s.Restart != before.Restart {
 			t.Errorf("got %+v, was %+v", s, before)
 		}
@@ -110,23 +112,23 @@ func TestInvalidUpdateLeavesTheVMAlone(t *testing.T) {
 	check(m)
 	faulty.Run = false
 	m.sync(t, faulty)
-	m.await(t, r, "web-0", "stopped", func(s Status) bool { return s.Phase == Stopped && s.Reason == "" })
-	if _, err := os.Stat(filepath.Join(r.cfg.Dir, "web-0", diskFile)); err != nil {
+	m.await(t, r, "web-0", "stopped", func(s vmspec.Status) bool { return s.Phase == vmspec.Stopped && s.Reason == "" })
+	if _, err := os.Stat(filepath.Join(r.cfg.Dir, "web-0", rundir.DiskFile)); err != nil {
 		t.Error(err)
 	}
 	faulty.Run = true
 	m.sync(t, faulty)
-	m.await(t, r, "web-0", "failed", func(s Status) bool { return s.Phase == Failed && strings.Contains(s.Reason, "memory") })
+	m.await(t, r, "web-0", "failed", func(s vmspec.Status) bool { return s.Phase == vmspec.Failed && strings.Contains(s.Reason, "memory") })
 	m.sync(t)
 	testwait.Until(t, r.patience, "the unlisted VM is removed", func() bool { return len(m.List()) == 0 })
 }
 
 func TestUnhealthyVMStaysUp(t *testing.T) {
 	r := fakeRig(t)
-	r.cfg.Fake.Script = func(VM) FakeRun { return FakeRun{Unhealthy: "database is down"} }
+	r.cfg.Fake.Script = func(vmspec.VM) FakeRun { return FakeRun{Unhealthy: "database is down"} }
 	m := r.manage(t)
 	m.sync(t, r.vm)
-	s := m.await(t, r, "web-0", "unhealthy", func(s Status) bool { return s.Phase == Unhealthy })
+	s := m.await(t, r, "web-0", "unhealthy", func(s vmspec.Status) bool { return s.Phase == vmspec.Unhealthy })
 	if s.Ready || s.Reason != "database is down" || s.Launches != 1 {
 		t.Errorf("got %+v", s)
 	}
@@ -190,7 +192,7 @@ func TestConverges(t *testing.T) {
 		r.cfg.Dir, r.cfg.Backoff = dir, time.Millisecond
 		m := r.manage(t)
 		defer func() { m.end(t) }()
-		wish := map[string]VM{}
+		wish := map[string]vmspec.VM{}
 		for range rapid.IntRange(1, 8).Draw(rt, "steps") {
 			id := rapid.SampledFrom([]string{"a-0", "b-0", "c-1"}).Draw(rt, "id")
 			vm, wanted := wish[id]
@@ -218,7 +220,7 @@ func TestConverges(t *testing.T) {
 			default:
 				wish[id] = vm
 			}
-			var list []VM
+			var list []vmspec.VM
 			for _, v := range wish {
 				list = append(list, v)
 			}
@@ -231,7 +233,7 @@ func TestConverges(t *testing.T) {
 			}
 			for _, s := range list {
 				v, ok := wish[s.ID]
-				if !ok || s.Incarnation != v.Incarnation || s.Restart != v.Restart || v.Run != ready(s) || !v.Run && s.Phase != Stopped {
+				if !ok || s.Incarnation != v.Incarnation || s.Restart != v.Restart || v.Run != ready(s) || !v.Run && s.Phase != vmspec.Stopped {
 					return false
 				}
 			}

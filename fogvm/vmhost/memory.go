@@ -12,6 +12,7 @@ import (
 	"github.com/formthefog/formation/fogvm/vmhost/internal/meter"
 	"github.com/formthefog/formation/fogvm/vmhost/internal/pressure"
 	"github.com/formthefog/formation/fogvm/vmhost/internal/shimwire"
+	"github.com/formthefog/formation/fogvm/vmhost/vmspec"
 	"github.com/formthefog/formation/internal/idle"
 	"github.com/formthefog/formation/internal/wakeup"
 )
@@ -66,7 +67,7 @@ func (m *Manager) guardMemory(ctx context.Context) {
 		if m.cfg.OfferedMemory != nil {
 			host.Offered = int64(m.cfg.OfferedMemory())
 		}
-		host.IsAwaited = slices.ContainsFunc(m.List(), func(s Status) bool { return s.AwaitsRoom || s.Next != nil && s.Next.AwaitsRoom })
+		host.IsAwaited = slices.ContainsFunc(m.List(), func(s vmspec.Status) bool { return s.AwaitsRoom || s.Next != nil && s.Next.AwaitsRoom })
 		o := judge.Decide(time.Since(began), host, guests)
 		for _, name := range o.Hurry {
 			calls.Go(func() { workers[name].tellOfMemory(ctx, shimwire.Request{Op: shimwire.OpHurry}) })
@@ -85,14 +86,9 @@ func (m *Manager) guardMemory(ctx context.Context) {
 	}
 }
 
-func (*qemuHypervisor) measureMemory() (pressure.Host, error) { return measureHostMemory() }
+func (*qemuHypervisor) measureMemory() (pressure.Host, error) { return cgroup.ReadPressure() }
 
-func measureHostMemory() (pressure.Host, error) {
-	m, err := cgroup.ReadHostMemory()
-	return pressure.Host{Total: int64(m.Total), Available: int64(m.Available), FreeSwap: int64(m.FreeSwap)}, err
-}
-
-func (*qemuHypervisor) measureResident(st Status) (uint64, error) {
+func (*qemuHypervisor) measureResident(st vmspec.Status) (uint64, error) {
 	_, bytes, err := meter.MeasureProcess(st.PID)
 	return bytes, err
 }
@@ -111,7 +107,7 @@ func (m *Manager) measureGuests() (guests []pressure.Guest, byID map[string]*wor
 		byID[w.name] = w
 		g := pressure.Guest{
 			ID: w.name, Reserved: int64(st.Size.MemoryBytes - st.Size.BorrowedBytes), Borrowed: int64(st.Size.BorrowedBytes), Resident: int64(resident),
-			CanMove: desired[w.name].Copied, Stops: st.Phase == Stopping,
+			CanMove: desired[w.name].Copied, Stops: st.Phase == vmspec.Stopping,
 		}
 		if w.sleepRule().After > 0 {
 			g = g.AsSleeper(int64(idle.Share(uint64(g.Reserved))), time.Since(st.AgentAt))
@@ -161,12 +157,4 @@ func (w *worker) stopForMemory(ctx context.Context, calls *sync.WaitGroup, o pre
 			w.m.log.Error("cannot stop a VM to free memory", "instance", w.id, "err", err)
 		}
 	})
-}
-
-func (s *shim) passHeadroom(bytes int64) error {
-	agent, err := s.connectedAgent()
-	if err != nil || s.spec.VM.Confidential != nil {
-		return err
-	}
-	return agent.SetHeadroom(bytes)
 }

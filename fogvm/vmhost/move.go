@@ -6,14 +6,18 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"net"
 	"os"
 	"path/filepath"
+	"slices"
 	"sync"
 	"time"
 
 	"github.com/formthefog/formation/fogvm/copies/livemove"
 	"github.com/formthefog/formation/fogvm/vmhost/internal/logged"
-	"github.com/formthefog/formation/fogvm/vmhost/internal/vmspec"
+	"github.com/formthefog/formation/fogvm/vmhost/internal/movewire"
+	"github.com/formthefog/formation/fogvm/vmhost/internal/shimwire"
+	"github.com/formthefog/formation/fogvm/vmhost/vmspec"
 	"github.com/formthefog/formation/internal/lists"
 )
 
@@ -23,16 +27,13 @@ import (
 // directory when it gets the disks, and ends if its Manager goes before that.
 const arrivalsDir = ".arrivals"
 
-// movePatience limits the wait for a shim at each step of a move.
-const movePatience = 15 * time.Second
-
-func offerOf(vm VM, m vmspec.Machine) offer {
+func offerOf(vm vmspec.VM, m vmspec.Machine) offer {
 	return offer{Machine: m, Incarnation: vm.Incarnation, Restart: vm.Restart, VCPU: vm.VCPU, MemoryBytes: vm.MemoryBytes,
 		Lowers: lists.Map(vm.Lowers, filepath.Base)}
 }
 
 // checkMayMove returns why this node cannot be an end of a live move of vm.
-func (m *Manager) checkMayMove(vm VM) error {
+func (m *Manager) checkMayMove(vm vmspec.VM) error {
 	switch {
 	case vm.Confidential != nil:
 		return livemove.Impossible.Because("it is confidential")
@@ -60,7 +61,7 @@ func (m *Manager) BeginDeparture(ctx context.Context, id string) (_ livemove.Dep
 		return nil, err
 	}
 	d := &departure{ctx: ctx, w: w}
-	var have VM
+	var have vmspec.VM
 	if err := w.runInLoop(ctx, func(context.Context) error {
 		if d.inst = w.currentVM(); d.inst == nil || w.have == nil || w.have.Rule == nil {
 			return ErrNotRunning
@@ -75,7 +76,7 @@ func (m *Manager) BeginDeparture(ctx context.Context, id string) (_ livemove.Dep
 		return nil, livemove.TooEarly.Because("a checkpoint of it is being made")
 	}
 	d.unlock = sync.OnceFunc(unlock)
-	if d.shim, err = openMove(ctx, d.inst, moveSend); err != nil {
+	if d.shim, err = openMove(ctx, d.inst, movewire.StepSend); err != nil {
 		d.unlock()
 		return nil, err
 	}
@@ -128,13 +129,13 @@ func (d *departure) Freeze() (frozen livemove.Frozen, err error) {
 	return frozen, err
 }
 
-func (d *departure) Discard() error { return callMove(d.ctx, d.inst, moveDiscard, nil, nil) }
+func (d *departure) Discard() error { return callMove(d.ctx, d.inst, movewire.StepDiscard, nil, nil) }
 
 func (d *departure) Close() {
 	defer d.unlock()
 	d.shim.Close()
 	// The shim answers when it has resumed the VM. The worker deals with a shim that has ended.
-	_ = callMove(context.WithoutCancel(d.ctx), d.inst, moveState, nil, nil)
+	_ = callMove(context.WithoutCancel(d.ctx), d.inst, movewire.StepState, nil, nil)
 }
 
 type arrival struct {
@@ -178,7 +179,7 @@ func (m *Manager) BeginArrival(ctx context.Context, id string, offered json.RawM
 		return nil, fmt.Errorf("the other node cannot start a VM: %w", err)
 	}
 	var own vmspec.Machine
-	if a.shim, err = openMove(ctx, a.inst, moveReceive); err == nil {
+	if a.shim, err = openMove(ctx, a.inst, movewire.StepReceive); err == nil {
 		err = a.shim.WithPatience(livemove.StartLimit).Receive(&own)
 	}
 	if err != nil && ctx.Err() == nil {
@@ -211,7 +212,7 @@ func (a *arrival) Resume(frozen livemove.Frozen) error {
 			return errors.Join(errors.New("the other node cannot use its disks"), err)
 		}
 		w.setMayRun(true)
-		if err = a.shim.Send(thaw{Rule: *w.loan.rule, Guest: frozen.Guest}); err == nil {
+		if err = a.shim.Send(movewire.Thaw{Rule: *w.loan.rule, Guest: frozen.Guest}); err == nil {
 			err = a.shim.Receive(nil)
 		}
 		pause := time.Since(frozen.PausedAt)
@@ -221,7 +222,7 @@ func (a *arrival) Resume(frozen livemove.Frozen) error {
 			return err
 		}
 		w.resetBackoff()
-		w.updateStatus(func(st *Status) { st.Launches++ })
+		w.updateStatus(func(st *vmspec.Status) { st.Launches++ })
 		w.m.log.Info("a VM has arrived with its memory", "instance", w.id, "pause", pause.Round(time.Millisecond))
 		return nil
 	})
@@ -233,7 +234,7 @@ func (a *arrival) Close() {
 	}
 	var err error
 	if a.inst != nil {
-		ctx, cancel := context.WithTimeout(context.WithoutCancel(a.ctx), movePatience)
+		ctx, cancel := context.WithTimeout(context.WithoutCancel(a.ctx), movewire.Patience)
 		defer cancel()
 		err = a.inst.stop(ctx, true) // it finds no shim that has moved into the run directory
 	}
@@ -242,3 +243,68 @@ func (a *arrival) Close() {
 	}
 	a.w.endExpecting()
 }
+
+// openMove begins one step of a move. The stream closes when ctx ends.
+func openMove(ctx context.Context, inst runningVM, step string) (*livemove.Stream, error) {
+	conn, err := inst.open(ctx, shimwire.Request{Op: shimwire.OpMove, Move: step})
+	if err != nil {
+		return nil, err
+	}
+	return livemove.NewStream(stoppingConn{conn, context.AfterFunc(ctx, func() { conn.Close() })}, movewire.Patience), nil
+}
+
+type stoppingConn struct {
+	net.Conn
+	stop func() bool
+}
+
+func (c stoppingConn) Close() error {
+	c.stop()
+	return c.Conn.Close()
+}
+
+// callMove runs a step that has one message for the shim, or none if message is nil, and one from it.
+func callMove(ctx context.Context, inst runningVM, step string, message, result any) error {
+	c, err := openMove(ctx, inst, step)
+	if err != nil {
+		return err
+	}
+	defer c.Close()
+	if message != nil {
+		if err := c.Send(message); err != nil {
+			return err
+		}
+	}
+	return c.Receive(result)
+}
+
+// offer is livemove.Departure.Offer. The target takes the rest of the VM from its own definition.
+type offer struct {
+	Machine     vmspec.Machine `json:"machine"`
+	Incarnation string         `json:"incarnation"`
+	Restart     uint64         `json:"restart"`
+	VCPU        int            `json:"vcpu"`
+	MemoryBytes uint64         `json:"memory_bytes"`
+	Lowers      []string       `json:"lowers"` // without their folders
+}
+
+// parseOffer returns an offer that fits want, or why it does not.
+func parseOffer(data []byte, want vmspec.VM, accel string) (o offer, err error) {
+	if err := json.Unmarshal(data, &o); err != nil {
+		return o, livemove.Impossible.Because("the two nodes run different versions of formd")
+	}
+	own, sizes := offerOf(want, o.Machine), o.Machine.Disks
+	switch {
+	case o.Incarnation != own.Incarnation || o.Restart != own.Restart || !slices.Equal(o.Lowers, own.Lowers):
+		err = livemove.Impossible.Because("its VM does not run the instance's present release")
+	case o.VCPU != own.VCPU || o.MemoryBytes != own.MemoryBytes || sizes[logged.Root] < vmspec.MinDisk || sizes[logged.Volumes] < 0 || (sizes[logged.Volumes] > 0) != (want.VolumeBytes > 0):
+		err = livemove.Impossible.Because("its VM does not have the instance's present size")
+	case o.Machine.Accel != accel:
+		err = livemove.Impossible.Because("only one of the two nodes has KVM")
+	case !movewire.MachinePattern.MatchString(o.Machine.Type):
+		err = errOtherQEMU
+	}
+	return o, err
+}
+
+var errOtherQEMU = livemove.Impossible.Because("the other node's QEMU cannot build the same machine")

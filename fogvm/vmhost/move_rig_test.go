@@ -14,13 +14,15 @@ import (
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/fogvm/copies"
 	"github.com/formthefog/formation/fogvm/copies/livemove"
+	"github.com/formthefog/formation/fogvm/vmhost/internal/movewire"
+	"github.com/formthefog/formation/fogvm/vmhost/vmspec"
 	"github.com/formthefog/formation/internal/testing/testwait"
 )
 
 // moveSwarm has real Managers and real services for copies. The test plays their plans.
 type moveSwarm struct {
 	t     *testing.T
-	vm    VM
+	vm    vmspec.VM
 	nodes []*moveNode
 
 	mu      sync.Mutex
@@ -42,7 +44,7 @@ type moveNode struct {
 }
 
 // newMoveSwarm runs vm on the first node, with all others as its standbys.
-func newMoveSwarm(t *testing.T, vm VM, rigs ...rig) *moveSwarm {
+func newMoveSwarm(t *testing.T, vm vmspec.VM, rigs ...rig) *moveSwarm {
 	s := &moveSwarm{t: t, vm: vm, faults: map[string]func(){}}
 	for i, r := range rigs {
 		r.cfg.Logger = r.cfg.Logger.With("node", i)
@@ -166,7 +168,7 @@ func (n *moveNode) hold() copies.Want {
 // plan sets a wish, and lists the VM if the wish needs it.
 func (n *moveNode) plan(w copies.Want) {
 	w.ID, w.Owner, w.Mode = n.s.vm.ID, n.s.vm.OwnerKey, copyrules.Sync
-	var vms []VM
+	var vms []vmspec.VM
 	if w.Hold || !w.MoveFrom.IsZero() {
 		vms = append(vms, n.s.vm)
 	}
@@ -180,7 +182,7 @@ func (n *moveNode) copyStatus() copies.Status { return n.currentService().Status
 func (n *moveNode) awaitHolding() {
 	n.s.t.Helper()
 	live := slices.DeleteFunc(slices.Clone(n.s.nodes), func(o *moveNode) bool { return o.currentService() == nil })
-	testwait.Until(n.s.t, max(n.r.patience, movePatience), "the node runs the VM, with its standbys in step", func() bool {
+	testwait.Until(n.s.t, max(n.r.patience, movewire.Patience), "the node runs the VM, with its standbys in step", func() bool {
 		st := n.copyStatus()
 		return st.Holds && st.Record.Holder.Node == n.key && len(st.Record.Standbys) == len(live)-1 && len(st.Record.Former) == 0 &&
 			len(st.Record.Voters) == len(n.hold().Voters) && slices.ContainsFunc(n.List(), ready)
@@ -197,7 +199,7 @@ func (s *moveSwarm) tryMove(from, to *moveNode) (*moveNode, copies.Move) {
 	to.plan(wants[to])
 	from.plan(leave)
 	var result copies.Move
-	testwait.Until(s.t, max(from.r.patience, movePatience), "the move ends", func() bool {
+	testwait.Until(s.t, max(from.r.patience, movewire.Patience), "the move ends", func() bool {
 		if from.currentService() == nil {
 			from.stopFormd()
 			from.start()

@@ -11,7 +11,8 @@ import (
 	"github.com/formthefog/formation/fogvm/copies"
 	"github.com/formthefog/formation/fogvm/copies/livemove"
 	"github.com/formthefog/formation/fogvm/vmhost/internal/logged"
-	"github.com/formthefog/formation/fogvm/vmhost/internal/vmspec"
+	"github.com/formthefog/formation/fogvm/vmhost/internal/movewire"
+	"github.com/formthefog/formation/fogvm/vmhost/vmspec"
 	"github.com/formthefog/formation/internal/testing/testwait"
 )
 
@@ -169,7 +170,7 @@ func TestFrozenVMWaitsForSilentVoters(t *testing.T) {
 	leave.MoveTo = f.b.key
 	f.b.plan(copies.Want{MoveFrom: f.a.key})
 	f.a.plan(leave)
-	testwait.Until(t, movePatience, "the source lacks a majority", func() bool { return f.a.copyStatus().NeedsOwner })
+	testwait.Until(t, movewire.Patience, "the source lacks a majority", func() bool { return f.a.copyStatus().NeedsOwner })
 	if _, err := f.a.r.cfg.Fake.Memory(f.vm.ID); err == nil {
 		t.Fatal("the VM runs, although the target may have taken over")
 	}
@@ -217,9 +218,9 @@ func TestTargetBootsIfTheVMCannotResume(t *testing.T) {
 }
 
 func FuzzOffer(f *testing.F) {
-	vm := VM{Incarnation: "1", VCPU: 1, MemoryBytes: 512 << 20, Lowers: []string{"/store/l"}}
+	vm := vmspec.VM{Incarnation: "1", VCPU: 1, MemoryBytes: 512 << 20, Lowers: []string{"/store/l"}}
 	for _, kind := range []string{"pc-q35-7.2", "pc-q35-7.2,firmware=/etc/shadow"} {
-		data, err := json.Marshal(offerOf(vm, vmspec.Machine{Type: kind, Accel: "tcg", Disks: logged.Sizes{MinDisk}}))
+		data, err := json.Marshal(offerOf(vm, vmspec.Machine{Type: kind, Accel: "tcg", Disks: logged.Sizes{vmspec.MinDisk}}))
 		must(f, err)
 		f.Add(data)
 	}

@@ -13,6 +13,7 @@ import (
 	"time"
 
 	"github.com/formthefog/formation/fogvm/vmhost"
+	"github.com/formthefog/formation/fogvm/vmhost/vmspec"
 	"github.com/formthefog/formation/internal/testing/testwait"
 )
 
@@ -35,7 +36,7 @@ func TestReleasedChainOfCheckpoints(t *testing.T) {
 	if err != nil || len(files) != 1 {
 		t.Fatalf("the fixture's VMs: %v, %v", files, err)
 	}
-	var defined struct{ VM vmhost.VM }
+	var defined struct{ VM vmspec.VM }
 	text, err := os.ReadFile(files[0])
 	check(errors.Join(err, json.Unmarshal(text, &defined)))
 	vm := defined.VM
@@ -52,7 +53,7 @@ func TestReleasedChainOfCheckpoints(t *testing.T) {
 			check(m.RequestRestore(vm.ID, checkpoint))
 		}
 		vm.Restart++
-		check(m.Sync(t.Context(), []vmhost.VM{vm}))
+		check(m.Sync(t.Context(), []vmspec.VM{vm}))
 		testwait.Until(t, time.Minute, "the VM is ready", func() bool { s := m.List()[0]; return s.Ready && s.Restart == vm.Restart })
 		f, err := os.Open(filepath.Join(dir, ".volumes", vm.ID, "disk.raw"))
 		check(err)

@@ -23,7 +23,6 @@ import (
 
 	"github.com/prometheus/procfs"
 	"golang.org/x/sync/errgroup"
-	"golang.org/x/sys/unix"
 
 	"github.com/formthefog/formation/crdt/copyrules"
 	"github.com/formthefog/formation/fogvm/guestwire"
@@ -33,10 +32,11 @@ import (
 	"github.com/formthefog/formation/fogvm/vmhost/internal/guestnet"
 	"github.com/formthefog/formation/fogvm/vmhost/internal/launch"
 	"github.com/formthefog/formation/fogvm/vmhost/internal/limits"
+	"github.com/formthefog/formation/fogvm/vmhost/internal/rundir"
 	"github.com/formthefog/formation/fogvm/vmhost/internal/shimwire"
 	"github.com/formthefog/formation/fogvm/vmhost/internal/templates"
 	"github.com/formthefog/formation/fogvm/vmhost/internal/tsc"
-	"github.com/formthefog/formation/fogvm/vmhost/internal/vmspec"
+	"github.com/formthefog/formation/fogvm/vmhost/vmspec"
 	"github.com/formthefog/formation/internal/codes"
 	"github.com/formthefog/formation/internal/durable"
 	"github.com/formthefog/formation/internal/tools"
@@ -90,7 +90,7 @@ func wantsFixedAddresses() bool { return os.Getenv("FORMATION_TEST_FIXED_ADDRESS
 
 func (q *qemuHypervisor) mayEmulate() bool { return q.cfg.Accel != "kvm" }
 
-func (q *qemuHypervisor) start(ctx context.Context, dir string, vm VM, rule *copyrules.Rule) (runningVM, error) {
+func (q *qemuHypervisor) start(ctx context.Context, dir string, vm vmspec.VM, rule *copyrules.Rule) (runningVM, error) {
 	var spec vmspec.Spec
 	prepare, prepareCtx := errgroup.WithContext(ctx)
 	makeDisk := disks.MakeDisk
@@ -98,11 +98,11 @@ func (q *qemuHypervisor) start(ctx context.Context, dir string, vm VM, rule *cop
 		makeDisk = disks.MakeBlankDisk
 	}
 	if !vm.IsKeyKeeper() {
-		prepare.Go(func() error { return makeDisk(prepareCtx, filepath.Join(dir, diskFile), vm.DiskBytes) })
+		prepare.Go(func() error { return makeDisk(prepareCtx, filepath.Join(dir, rundir.DiskFile), vm.DiskBytes) })
 	}
 	if vm.VolumeBytes > 0 {
 		prepare.Go(func() error {
-			return makeDisk(prepareCtx, filepath.Join(disks.VolumeDir(dir), diskFile), vm.VolumeBytes)
+			return makeDisk(prepareCtx, filepath.Join(disks.VolumeDir(dir), rundir.DiskFile), vm.VolumeBytes)
 		})
 	}
 	prepare.Go(func() (err error) {
@@ -126,10 +126,10 @@ func (q *qemuHypervisor) start(ctx context.Context, dir string, vm VM, rule *cop
 		q.log.Info("VM starts from a template", "instance", vm.ID, "of", from.Of)
 	}
 	// The state is never synced. After a power cut, that of the previous run must not say what the disk has.
-	if err := os.RemoveAll(filepath.Join(dir, stateFile)); err != nil {
+	if err := os.RemoveAll(filepath.Join(dir, rundir.StateFile)); err != nil {
 		return nil, err
 	}
-	if err := durable.SaveJSON(filepath.Join(dir, specFile), spec); err != nil {
+	if err := durable.SaveJSON(filepath.Join(dir, rundir.SpecFile), spec); err != nil {
 		return nil, err
 	}
 	if err := q.launchShim(ctx, dir, from); err != nil {
@@ -139,7 +139,7 @@ func (q *qemuHypervisor) start(ctx context.Context, dir string, vm VM, rule *cop
 }
 
 // define returns the definition of a VM in the run directory dir.
-func (q *qemuHypervisor) define(dir string, vm VM) (spec vmspec.Spec, err error) {
+func (q *qemuHypervisor) define(dir string, vm vmspec.VM) (spec vmspec.Spec, err error) {
 	spec = vmspec.Spec{VM: vm, MayEmulate: q.mayEmulate(), CounterKHz: q.counterKHz, HostCore: launch.HostCore(), FixedAddresses: wantsFixedAddresses(),
 		StopTimeout: cmp.Or(vm.StopTimeout, q.cfg.StopTimeout), Egress: q.cfg.Egress, PublicAddresses: q.cfg.PublicAddresses}
 	spec.HidesLAN = q.cfg.IsOperator != nil && !q.cfg.IsOperator(vm.OwnerKey)
@@ -156,7 +156,7 @@ func (q *qemuHypervisor) define(dir string, vm VM) (spec vmspec.Spec, err error)
 	if vm.Confidential != nil {
 		err = launch.DefineConfidential(dir, &spec)
 	} else {
-		spec.Initramfs, err = launch.EnsureInitramfs(filepath.Join(filepath.Dir(dir), cacheDir), q.cfg.GuestBinary, vm.Initrd)
+		spec.Initramfs, err = launch.EnsureInitramfs(filepath.Join(filepath.Dir(dir), rundir.CacheDir), q.cfg.GuestBinary, vm.Initrd)
 	}
 	if err != nil {
 		return spec, err
@@ -174,11 +174,11 @@ func (q *qemuHypervisor) define(dir string, vm VM) (spec vmspec.Spec, err error)
 	return spec, err
 }
 
-func (q *qemuHypervisor) receive(ctx context.Context, dir string, vm VM, from vmspec.Arrival) (runningVM, error) {
+func (q *qemuHypervisor) receive(ctx context.Context, dir string, vm vmspec.VM, from vmspec.Arrival) (runningVM, error) {
 	spec, err := q.define(from.RunDir, vm)
 	spec.Arrival = &from
 	if err == nil {
-		err = durable.SaveJSON(filepath.Join(dir, specFile), spec)
+		err = durable.SaveJSON(filepath.Join(dir, rundir.SpecFile), spec)
 	}
 	if err == nil {
 		err = q.launchShim(ctx, dir, nil)
@@ -196,7 +196,7 @@ func (q *qemuHypervisor) launchShim(ctx context.Context, dir string, from *templ
 		return fmt.Errorf("launch shim: %w", err)
 	}
 	defer r.Close()
-	out, err := os.OpenFile(filepath.Join(dir, shimOutput), os.O_CREATE|os.O_TRUNC|os.O_WRONLY, 0o600)
+	out, err := os.OpenFile(filepath.Join(dir, rundir.ShimOutput), os.O_CREATE|os.O_TRUNC|os.O_WRONLY, 0o600)
 	if err != nil {
 		w.Close()
 		return fmt.Errorf("launch shim: %w", err)
@@ -206,9 +206,9 @@ func (q *qemuHypervisor) launchShim(ctx context.Context, dir string, from *templ
 	cmd := exec.Command(argv[0], argv[1:]...)
 	cmd.Stdout, cmd.Stderr = out, out
 	cmd.Dir = "/"
-	cmd.ExtraFiles = []*os.File{w} // readyFD
+	cmd.ExtraFiles = []*os.File{w} // ReadyFD
 	if from != nil {
-		cmd.ExtraFiles = append(cmd.ExtraFiles, from.Memory, from.Devices) // keeperMemoryFD, keeperDevicesFD
+		cmd.ExtraFiles = append(cmd.ExtraFiles, from.Memory, from.Devices) // KeeperMemoryFD, KeeperDevicesFD
 	}
 	cmd.SysProcAttr = &syscall.SysProcAttr{Setsid: true}
 	err = cmd.Start()
@@ -262,7 +262,7 @@ func (q *qemuHypervisor) adopt(ctx context.Context, dir string) (runningVM, erro
 func openShimWithRetry(ctx context.Context, dir string, req shimwire.Request) (*shimwire.Conn, error) {
 	for last := time.Now().Add(req.ReplyTimeout() * 3 / 2); ; {
 		c, err := shimwire.Open(ctx, dir, req)
-		if err == nil || time.Now().After(last) || isShimGone(dir) {
+		if err == nil || time.Now().After(last) || rundir.IsShimGone(dir) {
 			return c, err
 		}
 		if !wakeup.Sleep(ctx, 20*time.Millisecond) {
@@ -274,7 +274,7 @@ func openShimWithRetry(ctx context.Context, dir string, req shimwire.Request) (*
 // removeUnresponsiveShim cleans up after a shim whose request failed with cause. If the lock shows
 // that the shim is still alive, it is of no use, and is killed together with its VM.
 func (q *qemuHypervisor) removeUnresponsiveShim(ctx context.Context, dir string, cause error) error {
-	alive, err := isShimAlive(dir)
+	alive, err := rundir.IsShimAlive(dir)
 	if err != nil {
 		return errors.Join(cause, err)
 	}
@@ -296,19 +296,19 @@ const killTimeout = 10 * time.Second
 
 // killShim kills the shim and the keeper that have locked dir, and waits until they are gone.
 func killShim(ctx context.Context, dir string) error {
-	var last savedState
-	if err := durable.ReadJSON(filepath.Join(dir, stateFile), &last); err != nil {
+	var last rundir.SavedState
+	if err := durable.ReadJSON(filepath.Join(dir, rundir.StateFile), &last); err != nil {
 		return err
 	}
 	firstDirs := []string{dir, NextID(dir)}
-	if spec := new(vmspec.Spec); durable.ReadJSON(filepath.Join(dir, specFile), spec) == nil && spec.Arrival != nil {
+	if spec := new(vmspec.Spec); durable.ReadJSON(filepath.Join(dir, rundir.SpecFile), spec) == nil && spec.Arrival != nil {
 		firstDirs = append(firstDirs, filepath.Join(filepath.Dir(dir), arrivalsDir, spec.Arrival.Name))
 	}
 	pids := slices.DeleteFunc([]int{last.ShimPID, last.KeeperPID}, func(pid int) bool {
 		cmdline, err := os.ReadFile(fmt.Sprintf("/proc/%d/cmdline", pid))
 		return err != nil || !slices.ContainsFunc(firstDirs, func(first string) bool { return bytes.Contains(cmdline, []byte("\x00"+first+"\x00")) })
 	})
-	if len(pids) == 0 && !isShimGone(dir) {
+	if len(pids) == 0 && !rundir.IsShimGone(dir) {
 		return fmt.Errorf("process %d is not the shim of %s", last.ShimPID, dir)
 	}
 	for _, pid := range pids {
@@ -322,7 +322,7 @@ func killShim(ctx context.Context, dir string) error {
 }
 
 func waitShimGone(ctx context.Context, dir string) error {
-	for !isShimGone(dir) {
+	for !rundir.IsShimGone(dir) {
 		if !wakeup.Sleep(ctx, 5*time.Millisecond) {
 			return ctx.Err()
 		}
@@ -330,33 +330,10 @@ func waitShimGone(ctx context.Context, dir string) error {
 	return nil
 }
 
-// isShimAlive reports whether a process holds the shim's lock. An error means: unknown.
-func isShimAlive(dir string) (bool, error) {
-	f, err := os.Open(filepath.Join(dir, lockFile))
-	if errors.Is(err, os.ErrNotExist) {
-		return false, nil
-	}
-	if err != nil {
-		return false, fmt.Errorf("look for a shim: %w", err)
-	}
-	defer f.Close()
-	err = unix.Flock(int(f.Fd()), unix.LOCK_EX|unix.LOCK_NB)
-	if err == nil || errors.Is(err, unix.EWOULDBLOCK) {
-		return err != nil, nil
-	}
-	return false, fmt.Errorf("look for a shim: %w", err)
-}
-
-// isShimGone reports whether it is certain that no shim runs in dir.
-func isShimGone(dir string) bool {
-	alive, err := isShimAlive(dir)
-	return err == nil && !alive
-}
-
 func (q *qemuHypervisor) cleanUpDeadShim(dir string) error {
 	var errs []error
-	var last savedState
-	if err := durable.ReadJSON(filepath.Join(dir, stateFile), &last); err == nil && last.PID != 0 {
+	var last rundir.SavedState
+	if err := durable.ReadJSON(filepath.Join(dir, rundir.StateFile), &last); err == nil && last.PID != 0 {
 		if parentPID(last.PID) == cmp.Or(last.KeeperPID, last.ShimPID) {
 			return nil // dir is a copy, and the original's VM runs on this host
 		}
@@ -366,7 +343,7 @@ func (q *qemuHypervisor) cleanUpDeadShim(dir string) error {
 		errs = append(errs, err)
 	}
 	var spec vmspec.Spec
-	if err := durable.ReadJSON(filepath.Join(dir, specFile), &spec); err == nil {
+	if err := durable.ReadJSON(filepath.Join(dir, rundir.SpecFile), &spec); err == nil {
 		// Creating the cgroup again under the same name gives us a handle to remove it.
 		group, _ := cgroup.New(cgroup.Root, cgroup.NameOf(spec, dir), spec.VM) // its limits do not matter
 		errs = append(errs, group.Remove())
@@ -432,7 +409,7 @@ func (q *qemuHypervisor) qemuCredentials(dir string) (uid, gid uint32, err error
 type shimHandle struct {
 	q         *qemuHypervisor
 	dir       string
-	vm        VM // as it was started
+	vm        vmspec.VM // as it was started
 	stopLimit time.Duration
 	template  string // the ID of the template that its shim received; "": none
 }
@@ -450,18 +427,18 @@ func (q *qemuHypervisor) newHandle(dir string, spec vmspec.Spec) *shimHandle {
 // handleOfRunning returns a handle even if the VM's definition cannot be read.
 func (q *qemuHypervisor) handleOfRunning(dir string) *shimHandle {
 	var spec vmspec.Spec
-	if err := durable.ReadJSON(filepath.Join(dir, specFile), &spec); err != nil {
+	if err := durable.ReadJSON(filepath.Join(dir, rundir.SpecFile), &spec); err != nil {
 		q.log.Warn("cannot read the definition of a running VM", "dir", dir, "err", err)
 	}
 	return q.newHandle(dir, spec)
 }
 
-func (i *shimHandle) watch(ctx context.Context) <-chan Status {
-	out := make(chan Status)
+func (i *shimHandle) watch(ctx context.Context) <-chan vmspec.Status {
+	out := make(chan vmspec.Status)
 	go func() {
 		defer close(out)
 		// Only the lock proves that a shim is gone: connections to a live shim can fail too.
-		for !isShimGone(i.dir) {
+		for !rundir.IsShimGone(i.dir) {
 			if c, err := shimwire.Open(ctx, i.dir, shimwire.Request{Op: shimwire.OpStatus}); err == nil {
 				stop := context.AfterFunc(ctx, func() { c.Close() })
 				i.relayStatus(ctx, c, out)
@@ -473,12 +450,12 @@ func (i *shimHandle) watch(ctx context.Context) <-chan Status {
 			}
 		}
 		// The shim is gone. If it exited normally, its final status is on disk.
-		last := Status{Phase: Failed, Reason: "the VM's shim died"}
-		var saved Status
-		if err := durable.ReadJSON(filepath.Join(i.dir, stateFile), &saved); err == nil {
+		last := vmspec.Status{Phase: vmspec.Failed, Reason: "the VM's shim died"}
+		var saved vmspec.Status
+		if err := durable.ReadJSON(filepath.Join(i.dir, rundir.StateFile), &saved); err == nil {
 			if saved.ShimPID != 0 {
-				saved.Phase, saved.Ready, saved.HeldUntil = Failed, false, 0
-				saved.setReason(codes.Other, last.Reason)
+				saved.Phase, saved.Ready, saved.HeldUntil = vmspec.Failed, false, 0
+				saved.SetReason(codes.Other, last.Reason)
 			}
 			last = saved
 		}
@@ -487,9 +464,9 @@ func (i *shimHandle) watch(ctx context.Context) <-chan Status {
 	return out
 }
 
-func (i *shimHandle) relayStatus(ctx context.Context, c *shimwire.Conn, out chan<- Status) {
+func (i *shimHandle) relayStatus(ctx context.Context, c *shimwire.Conn, out chan<- vmspec.Status) {
 	for {
-		var s Status
+		var s vmspec.Status
 		if err := c.ReadLine(&s); err != nil {
 			return
 		}

@@ -14,16 +14,15 @@ import (
 	"path/filepath"
 	"slices"
 	"strings"
-	"sync/atomic"
 	"syscall"
 	"testing"
 	"time"
 
 	"golang.org/x/sys/unix"
 
-	"github.com/formthefog/formation/fogvm/vmhost/internal/guestnet"
+	"github.com/formthefog/formation/fogvm/vmhost/internal/rundir"
 	"github.com/formthefog/formation/fogvm/vmhost/internal/shimwire"
-	"github.com/formthefog/formation/fogvm/vmhost/internal/vmspec"
+	"github.com/formthefog/formation/fogvm/vmhost/vmspec"
 	"github.com/formthefog/formation/internal/durable"
 )
 
@@ -37,7 +36,7 @@ func runBadShim(kind, dir string) error {
 		return err
 	}
 	defer l.Close()
-	if err := durable.WriteJSON(filepath.Join(dir, stateFile), Status{ID: "bad-0", ShimPID: os.Getpid()}); err != nil {
+	if err := durable.WriteJSON(filepath.Join(dir, rundir.StateFile), vmspec.Status{ID: "bad-0", ShimPID: os.Getpid()}); err != nil {
 		return err
 	}
 	fmt.Println("up")
@@ -50,7 +49,7 @@ func runBadShim(kind, dir string) error {
 
 // holdFolder takes the lock and listens, as a shim does.
 func holdFolder(dir string) (net.Listener, error) {
-	fd, err := unix.Open(filepath.Join(dir, lockFile), unix.O_CREAT|unix.O_RDWR|unix.O_CLOEXEC, 0o600)
+	fd, err := unix.Open(filepath.Join(dir, rundir.LockFile), unix.O_CREAT|unix.O_RDWR|unix.O_CLOEXEC, 0o600)
 	if err != nil {
 		return nil, err
 	}
@@ -121,8 +120,8 @@ func TestMuteShimIsKilled(t *testing.T) {
 		dir, exited := startBadShim(t, "mute")
 		ctx, cancel := context.WithTimeout(t.Context(), 100*time.Millisecond)
 		defer cancel()
-		if _, err := q.adopt(ctx, dir); !errors.Is(err, context.DeadlineExceeded) || isShimGone(dir) {
-			t.Errorf("adopt with a short deadline: got %v, shim gone: %v; want a timeout and a live shim", err, isShimGone(dir))
+		if _, err := q.adopt(ctx, dir); !errors.Is(err, context.DeadlineExceeded) || rundir.IsShimGone(dir) {
+			t.Errorf("adopt with a short deadline: got %v, shim gone: %v; want a timeout and a live shim", err, rundir.IsShimGone(dir))
 		}
 		start := time.Now()
 		if _, err := q.adopt(t.Context(), dir); !errors.Is(err, ErrNotRunning) {
@@ -193,67 +192,16 @@ func TestLateShimIsAdopted(t *testing.T) {
 func TestUncheckableShimIsNotKilled(t *testing.T) {
 	file := filepath.Join(t.TempDir(), "file")
 	must(t, os.WriteFile(file, nil, 0o600))
-	if _, err := isShimAlive(file); err == nil || isShimGone(file) {
-		t.Errorf("got %v; gone %v", err, isShimGone(file))
+	if _, err := rundir.IsShimAlive(file); err == nil || rundir.IsShimGone(file) {
+		t.Errorf("got %v; gone %v", err, rundir.IsShimGone(file))
 	}
-	if !isShimGone(filepath.Join(filepath.Dir(file), "nothing")) {
+	if !rundir.IsShimGone(filepath.Join(filepath.Dir(file), "nothing")) {
 		t.Error("a shim whose folder does not exist was not reported as gone")
 	}
 	q := quickShims(t, time.Second)
 	dir, _ := startBadShim(t, "stubborn")
-	if err := q.removeUnresponsiveShim(t.Context(), dir, fmt.Errorf("dial: %w", syscall.EMFILE)); !errors.Is(err, syscall.EMFILE) || isShimGone(dir) {
-		t.Errorf("got %v; gone %v", err, isShimGone(dir))
-	}
-}
-
-// failingListener has no descriptor for the first connections.
-type failingListener struct {
-	net.Listener
-	left atomic.Int32
-}
-
-func (l *failingListener) Accept() (net.Conn, error) {
-	if l.left.Add(-1) >= 0 {
-		return nil, &net.OpError{Op: "accept", Err: os.NewSyscallError("accept4", syscall.EMFILE)}
-	}
-	return l.Listener.Accept()
-}
-
-func TestShimServesAfterAcceptFailed(t *testing.T) {
-	dir := t.TempDir()
-	inner, err := shimwire.ListenIn(dir, shimwire.Socket)
-	if err != nil {
-		t.Fatal(err)
-	}
-	l := &failingListener{Listener: inner}
-	l.left.Store(3)
-	stop := serveShim(t, l, nil)
-	c, err := shimwire.Open(t.Context(), dir, shimwire.Request{Op: shimwire.OpStatus})
-	if err != nil {
-		t.Fatal(err)
-	}
-	c.Close()
-	stop()
-}
-
-// Callers close any non-nil connection. A nil pointer inside the interface would crash formd.
-func TestRefusedStreamReturnsNilConn(t *testing.T) {
-	dir := t.TempDir()
-	l, err := shimwire.ListenIn(dir, shimwire.Socket)
-	if err != nil {
-		t.Fatal(err)
-	}
-	// Without a running VM, a shim refuses every stream into the guest.
-	stop := serveShim(t, l, nil)
-	inst := quickShims(t, 5*time.Second).newHandle(dir, vmspec.Spec{})
-	for _, req := range []shimwire.Request{{Op: shimwire.OpDial, Port: 9}, {Op: shimwire.OpDialUDP, Port: 9}, {Op: shimwire.OpExec}, {Op: shimwire.OpMeshNews}} {
-		if c, err := inst.open(t.Context(), req); err == nil || c != nil {
-			t.Errorf("%s: connection %#v, error %v", req.Op, c, err)
-		}
-	}
-	stop()
-	if c, err := inst.open(t.Context(), shimwire.Request{Op: shimwire.OpDial, Port: 9}); !errors.Is(err, ErrNotRunning) || c != nil {
-		t.Errorf("without a shim: connection %#v, error %v", c, err)
+	if err := q.removeUnresponsiveShim(t.Context(), dir, fmt.Errorf("dial: %w", syscall.EMFILE)); !errors.Is(err, syscall.EMFILE) || rundir.IsShimGone(dir) {
+		t.Errorf("got %v; gone %v", err, rundir.IsShimGone(dir))
 	}
 }
 
@@ -273,7 +221,7 @@ func TestCopyLeavesTheOriginalRunning(t *testing.T) {
 		if err := qemu.Start(); err != nil {
 			t.Fatal(err)
 		}
-		must(t, durable.WriteJSON(filepath.Join(dir, stateFile), Status{ID: "web-0", PID: qemu.Process.Pid, ShimPID: c.shim}))
+		must(t, durable.WriteJSON(filepath.Join(dir, rundir.StateFile), vmspec.Status{ID: "web-0", PID: qemu.Process.Pid, ShimPID: c.shim}))
 		if err := new(qemuHypervisor).cleanUpDeadShim(dir); err != nil {
 			t.Error(err)
 		}
@@ -287,32 +235,49 @@ func TestCopyLeavesTheOriginalRunning(t *testing.T) {
 	}
 }
 
-// serveShim runs a shim without a VM on l, until stop is called. n may be nil.
-func serveShim(t *testing.T, l net.Listener, n *guestnet.Network) (stop func()) {
-	s := &shim{log: slog.New(slog.DiscardHandler), watchers: map[chan struct{}]struct{}{}, ended: make(chan struct{}), net: n}
-	ctx, cancel := context.WithCancel(t.Context())
-	served := make(chan struct{})
+// answerOnce plays a shim for one request, which it delivers before it replies.
+func answerOnce(t *testing.T, dir string, reply shimwire.Reply) <-chan shimwire.Request {
+	l, err := shimwire.ListenIn(dir, shimwire.Socket)
+	must(t, err)
+	asked := make(chan shimwire.Request, 1)
 	go func() {
-		s.serve(ctx, l)
-		close(served)
+		c, err := l.Accept()
+		if err = errors.Join(err, l.Close()); err != nil {
+			t.Error(err)
+			return
+		}
+		defer c.Close()
+		var req shimwire.Request
+		lines := shimwire.NewConn(c)
+		err = lines.ReadLine(&req)
+		asked <- req
+		if err = errors.Join(err, lines.WriteLine(reply)); err != nil {
+			t.Error(err)
+		}
 	}()
-	return func() {
-		cancel()
-		<-served
+	return asked
+}
+
+// Callers close any non-nil connection. A nil pointer inside the interface would crash formd.
+func TestRefusedStreamReturnsNilConn(t *testing.T) {
+	dir, dial := t.TempDir(), shimwire.Request{Op: shimwire.OpDial, Port: 9}
+	answerOnce(t, dir, shimwire.Reply{Error: "refused"})
+	inst := quickShims(t, 5*time.Second).newHandle(dir, vmspec.Spec{})
+	if c, err := inst.open(t.Context(), dial); err == nil || c != nil {
+		t.Errorf("connection %#v, error %v", c, err)
+	}
+	if c, err := inst.open(t.Context(), dial); !errors.Is(err, ErrNotRunning) || c != nil {
+		t.Errorf("without a shim: connection %#v, error %v", c, err)
 	}
 }
 
-func TestAnAdoptedVMLearnsTheHostsNewPublicAddress(t *testing.T) {
+func TestAnAdoptedVMIsToldTheHostsPublicAddress(t *testing.T) {
 	dir, q := t.TempDir(), quickShims(t, time.Minute)
-	l, err := shimwire.ListenIn(dir, shimwire.Socket)
+	q.cfg.PublicAddresses = []netip.Addr{netip.MustParseAddr("203.0.113.8")}
+	asked := answerOnce(t, dir, shimwire.Reply{})
+	_, err := q.adopt(t.Context(), dir)
 	must(t, err)
-	s := &shim{log: slog.New(slog.DiscardHandler), watchers: map[chan struct{}]struct{}{}, ended: make(chan struct{})}
-	s.spec.PublicAddresses = []netip.Addr{netip.MustParseAddr("203.0.113.7")}
-	go s.serve(t.Context(), l)
-	for _, now := range [][]netip.Addr{{netip.MustParseAddr("203.0.113.8")}, nil} {
-		q.cfg.PublicAddresses = now
-		if _, err := q.adopt(t.Context(), dir); err != nil || !slices.Equal(s.publicAddresses(), now) {
-			t.Errorf("the guest's filter has %v, want %v: %v", s.publicAddresses(), now, err)
-		}
+	if req := <-asked; !req.Adopts || !slices.Equal(req.Public, q.cfg.PublicAddresses) {
+		t.Errorf("the shim got %+v", req)
 	}
 }

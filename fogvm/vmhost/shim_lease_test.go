@@ -3,7 +3,6 @@ package vmhost
 import (
 	"context"
 	"fmt"
-	"net"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -12,9 +11,10 @@ import (
 	"testing"
 	"time"
 
-	"github.com/formthefog/formation/fogvm/vmhost/internal/qmp"
+	"github.com/formthefog/formation/fogvm/vmhost/internal/rundir"
+	"github.com/formthefog/formation/fogvm/vmhost/internal/shim"
 	"github.com/formthefog/formation/fogvm/vmhost/internal/shimwire"
-	"github.com/formthefog/formation/fogvm/vmhost/internal/vmspec"
+	"github.com/formthefog/formation/fogvm/vmhost/vmspec"
 	"github.com/formthefog/formation/internal/boottime"
 	"github.com/formthefog/formation/internal/durable"
 	"github.com/formthefog/formation/internal/testing/testwait"
@@ -83,14 +83,14 @@ for a in "$@"; do [ "$a" = -S ] && s=-S; done
 exec qemu-system-x86_64 -name guest=web-0 -nodefaults -no-user-config -display none -machine q35 -accel tcg -m 16M -bios `+rom+` \
 	-chardev socket,id=qmp,fd=3 -mon chardev=qmp,mode=control -chardev socket,id=console,fd=4 -serial chardev:console $s
 `)
-	vm := VM{ID: "web-0", Incarnation: "1", Run: true, Fenced: true, Kernel: rom, Lowers: []string{rom}, VCPU: 1, MemoryBytes: MinMemory, DiskBytes: MinDisk}
-	file(diskFile, "")
-	must(t, durable.SaveJSON(filepath.Join(dir, specFile), vmspec.Spec{VM: vm, QEMU: script, Accel: "tcg", Initramfs: rom, StopTimeout: time.Second}))
+	vm := vmspec.VM{ID: "web-0", Incarnation: "1", Run: true, Fenced: true, Kernel: rom, Lowers: []string{rom}, VCPU: 1, MemoryBytes: vmspec.MinMemory, DiskBytes: vmspec.MinDisk}
+	file(rundir.DiskFile, "")
+	must(t, durable.SaveJSON(filepath.Join(dir, rundir.SpecFile), vmspec.Spec{VM: vm, QEMU: script, Accel: "tcg", Initramfs: rom, StopTimeout: time.Second}))
 	q := &qemuHypervisor{cfg: Config{ShimCommand: []string{os.Args[0], shimVerb}}, log: testLogger(t)}
 	k := &ticker{t: t, dir: dir, inst: q.newHandle(dir, vmspec.Spec{})}
 	t.Cleanup(func() {
 		if t.Failed() {
-			log, _ := os.ReadFile(filepath.Join(dir, shimLog)) // may not be there
+			log, _ := os.ReadFile(filepath.Join(dir, rundir.ShimLog)) // may not be there
 			t.Logf("shim.log:\n%s", log)
 		}
 		ctx, cancel := context.WithTimeout(context.Background(), 30*time.Second)
@@ -103,16 +103,16 @@ exec qemu-system-x86_64 -name guest=web-0 -nodefaults -no-user-config -display n
 }
 
 func (k *ticker) ticks() int {
-	b, err := os.ReadFile(filepath.Join(k.dir, consoleLog))
+	b, err := os.ReadFile(filepath.Join(k.dir, rundir.ConsoleLog))
 	if err != nil && !os.IsNotExist(err) {
 		k.t.Fatal(err)
 	}
 	return strings.Count(string(b), ".")
 }
 
-func (k *ticker) status() Status {
-	var s Status
-	if err := durable.ReadJSON(filepath.Join(k.dir, stateFile), &s); err != nil && !os.IsNotExist(err) {
+func (k *ticker) status() vmspec.Status {
+	var s vmspec.Status
+	if err := durable.ReadJSON(filepath.Join(k.dir, rundir.StateFile), &s); err != nil && !os.IsNotExist(err) {
 		k.t.Fatal(err)
 	}
 	return s
@@ -138,10 +138,10 @@ func (k *ticker) endsBy(until time.Duration) {
 		return now > until && now-last > time.Second
 	})
 	k.t.Logf("the last tick was seen %v after the lease's end", last-until)
-	if last > until+pauseTimeout {
+	if last > until+shim.PauseTimeout {
 		k.t.Errorf("the VM ran until %v, but its lease expired at %v", last, until)
 	}
-	if s := k.status(); s.Phase != Unhealthy || s.Ready || s.Reason != pausedReason || !s.Fenced {
+	if s := k.status(); s.Phase != vmspec.Unhealthy || s.Ready || s.Reason != shimwire.PausedReason || !s.Fenced {
 		k.t.Errorf("the paused VM has the wrong status: %+v", s)
 	}
 }
@@ -163,7 +163,7 @@ func TestLeaseIsEnforced(t *testing.T) {
 		}
 		return until
 	}
-	testwait.Until(t, 20*time.Second, "a reason", func() bool { return k.status().Reason == pausedReason })
+	testwait.Until(t, 20*time.Second, "a reason", func() bool { return k.status().Reason == shimwire.PausedReason })
 	if n := k.ticks(); n != 0 {
 		t.Errorf("the VM ticked %d times without a lease", n)
 	}
@@ -194,7 +194,7 @@ func TestLeaseIsEnforced(t *testing.T) {
 	k.endsBy(woke)
 	hold(10 * time.Second)
 	k.goesOn()
-	log, err := os.ReadFile(filepath.Join(k.dir, shimLog))
+	log, err := os.ReadFile(filepath.Join(k.dir, rundir.ShimLog))
 	if n := strings.Count(string(log), "msg=paused"); err != nil || n == 0 || n > 20 {
 		t.Errorf("the shim logged %d pauses, want 1 to 20: %v", n, err)
 	}
@@ -225,50 +225,18 @@ func TestLeaseOutlivesTheDaemon(t *testing.T) {
 	k.goesOn()
 }
 
-func TestVMThatCannotPauseIsKilled(t *testing.T) {
-	t.Parallel()
-	cmd := exec.Command("sleep", "1000")
-	must(t, cmd.Start())
-	ours, theirs := net.Pipe() // a monitor that reads nothing
-	defer theirs.Close()
-	s := &shim{keeper: testKeeper(t, t.TempDir()).answer, log: testLogger(t)}
-	s.lease.changed = make(chan struct{}, 1)
-	m := &qemuProcess{signal: cmd.Process.Signal, monitorReady: make(chan struct{}), checkMayRun: s.lease.checkLease}
-	m.qmp = qmp.New(ours, m.onEvent)
-	close(m.monitorReady)
-	ctx, cancel := context.WithCancel(t.Context())
-	ended := make(chan struct{})
-	go func() {
-		defer close(ended)
-		s.watchLease(ctx, m)
-	}()
-	start := time.Now()
-	s.setLease(boottime.Now() + 100*time.Millisecond)
-	if err := cmd.Wait(); err == nil || !strings.Contains(err.Error(), "killed") {
-		t.Errorf("ended: %v", err)
-	}
-	if why := m.killReason(); !strings.Contains(why, "could not be paused") {
-		t.Errorf("reason %q", why)
-	}
-	if took := time.Since(start); took < pauseTimeout {
-		t.Errorf("killed after %v", took)
-	}
-	cancel()
-	<-ended
-}
-
 func TestFakeEnforcesLeases(t *testing.T) {
 	r := fakeRig(t)
 	r.vm.Fenced = true
 	m := r.manage(t)
 	m.sync(t, r.vm)
-	paused := func(s Status) bool { return s.Fenced && !s.Ready && s.Reason == pausedReason }
+	paused := func(s vmspec.Status) bool { return s.Fenced && !s.Ready && s.Reason == shimwire.PausedReason }
 	m.await(t, r, "web-0", "paused", paused)
 	until := boottime.Now() + 300*time.Millisecond
 	if err := m.RunUntil(t.Context(), "web-0", until); err != nil {
 		t.Fatal(err)
 	}
-	m.await(t, r, "web-0", "ready", func(s Status) bool { return ready(s) && s.HeldUntil == until })
+	m.await(t, r, "web-0", "ready", func(s vmspec.Status) bool { return ready(s) && s.HeldUntil == until })
 	m.await(t, r, "web-0", "paused again", paused)
 	if now := boottime.Now(); now < until {
 		t.Errorf("paused %v early", until-now)

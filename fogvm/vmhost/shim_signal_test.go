@@ -11,13 +11,15 @@ import (
 	"time"
 
 	"github.com/formthefog/formation/fogvm/guestwire"
+	"github.com/formthefog/formation/fogvm/vmhost/internal/rundir"
 	"github.com/formthefog/formation/fogvm/vmhost/internal/shimwire"
+	"github.com/formthefog/formation/fogvm/vmhost/vmspec"
 	"github.com/formthefog/formation/internal/boottime"
 	"github.com/formthefog/formation/internal/testing/testwait"
 )
 
 // hostGoesDown sends SIGTERM to every process, like a host that shuts down.
-func hostGoesDown(t *testing.T, s Status) {
+func hostGoesDown(t *testing.T, s vmspec.Status) {
 	t.Helper()
 	if s.PID == 0 || s.ShimPID == 0 {
 		t.Fatalf("no VM to signal: %+v", s)
@@ -42,11 +44,11 @@ func TestShimStopsItsVMOnSIGTERM(t *testing.T) {
 	must(t, syscall.Kill(s.PID, syscall.SIGTERM))
 	k.goesOn()
 	hostGoesDown(t, s)
-	testwait.Until(t, 30*time.Second, "the shim exits", func() bool { return isShimGone(k.dir) })
-	if s := k.status(); s.Phase != Stopped || s.Reason != "" {
+	testwait.Until(t, 30*time.Second, "the shim exits", func() bool { return rundir.IsShimGone(k.dir) })
+	if s := k.status(); s.Phase != vmspec.Stopped || s.Reason != "" {
 		t.Errorf("the VM did not stop cleanly: %+v", s)
 	}
-	log, err := os.ReadFile(filepath.Join(k.dir, shimLog))
+	log, err := os.ReadFile(filepath.Join(k.dir, rundir.ShimLog))
 	if err != nil || !strings.Contains(string(log), "signal=terminated") || !strings.Contains(string(log), `by="power button"`) {
 		t.Errorf("shim.log, %v:\n%s", err, log)
 	}
@@ -72,10 +74,10 @@ func TestGuestShutsDownGracefullyWithItsHost(t *testing.T) {
 	r.vm.Guest.Entrypoint = []string{"python3", "-c", orderlyScript}
 	for _, c := range []struct {
 		name string
-		end  func(t *testing.T, s Status)
+		end  func(t *testing.T, s vmspec.Status)
 	}{
 		{"signals alone", hostGoesDown},
-		{"StopAll", func(t *testing.T, _ Status) {
+		{"StopAll", func(t *testing.T, _ vmspec.Status) {
 			stopped, err := StopAll(t.Context(), r.cfg.Dir, testLogger(t))
 			if err != nil || len(stopped) != 1 || stopped[0] != "web-0" {
 				t.Errorf("stopped %q: %v", stopped, err)
@@ -97,7 +99,7 @@ func TestGuestShutsDownGracefullyWithItsHost(t *testing.T) {
 			m.end(t) // formd ends first, or at the same moment
 			c.end(t, s)
 			dir := filepath.Join(r.cfg.Dir, "web-0")
-			testwait.Until(t, 2*time.Minute, "the shim exits", func() bool { return isShimGone(dir) })
+			testwait.Until(t, 2*time.Minute, "the shim exits", func() bool { return rundir.IsShimGone(dir) })
 
 			m = r.manage(t)
 			m.sync(t, r.vm)
@@ -119,11 +121,11 @@ func TestStopAllWithoutRunningVMs(t *testing.T) {
 		t.Errorf("stopped %q: %v", stopped, err)
 	}
 	if err := errors.Join(os.Mkdir(filepath.Join(dir, "web-0"), 0o700),
-		os.WriteFile(filepath.Join(dir, "web-0", diskFile), []byte("data"), 0o600)); err != nil {
+		os.WriteFile(filepath.Join(dir, "web-0", rundir.DiskFile), []byte("data"), 0o600)); err != nil {
 		t.Fatal(err)
 	}
 	stopped, err := StopAll(context.Background(), dir, testLogger(t))
-	if data, readErr := os.ReadFile(filepath.Join(dir, "web-0", diskFile)); err != nil || readErr != nil || stopped != nil || string(data) != "data" {
+	if data, readErr := os.ReadFile(filepath.Join(dir, "web-0", rundir.DiskFile)); err != nil || readErr != nil || stopped != nil || string(data) != "data" {
 		t.Errorf("stopped %q: %v; disk %q: %v", stopped, err, data, readErr)
 	}
 }

@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/formthefog/formation/fogvm/vmhost/internal/disks"
+	"github.com/formthefog/formation/fogvm/vmhost/internal/rundir"
 	"github.com/formthefog/formation/internal/durable"
 )
 
@@ -63,7 +64,7 @@ func stopAllIn(ctx context.Context, dir string, log *slog.Logger) ([]string, err
 
 // stopFolder stops the VM of one run directory; ran is false when there was none.
 func (q *qemuHypervisor) stopFolder(ctx context.Context, dir string) (ran bool, err error) {
-	if alive, err := isShimAlive(dir); err != nil || !alive {
+	if alive, err := rundir.IsShimAlive(dir); err != nil || !alive {
 		return false, err
 	}
 	return true, q.handleOfRunning(dir).stop(ctx, false)

@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"net"
 	"net/netip"
 	"sync"
 	"time"
@@ -98,29 +97,5 @@ func (i *shimHandle) followLimits(ctx, whileCurrent context.Context, w *worker) 
 			return
 		}
 		i.q.log.Debug("the stream for a VM's limits has ended", "instance", guest.VM, "err", err)
-	}
-}
-
-// enforceLimits works for one boot, until ctx ends.
-func (s *shim) enforceLimits(ctx context.Context, network limits.Network, m *qemuProcess) {
-	if wakeup.Wait(ctx, m.monitorReady) {
-		s.guard.Enforce(ctx, network, m.qmp.Query, s.log)
-	}
-}
-
-// shape counts a stream of the agent's channel for the guest's speeds. An owner could otherwise fill the
-// host's link with a command's output.
-func (s *shim) shape(stream net.Conn, err error) (net.Conn, error) {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	if err != nil || s.net == nil {
-		return stream, err
-	}
-	return s.net.Shape(stream), nil
-}
-
-func (s *shim) serveLimits(ctx context.Context, c *shimwire.Conn) {
-	if s.sendReply(c, nil) {
-		s.guard.Serve(ctx, c)
 	}
 }

@@ -8,7 +8,7 @@ import (
 
 	"github.com/formthefog/formation/fogvm/vmhost/flowlog"
 	"github.com/formthefog/formation/fogvm/vmhost/internal/shimwire"
-	"github.com/formthefog/formation/fogvm/vmhost/internal/vmspec"
+	"github.com/formthefog/formation/fogvm/vmhost/vmspec"
 	"github.com/formthefog/formation/internal/testing/testwait"
 )
 
@@ -30,7 +30,7 @@ func TestShimOfAReleaseIsAGapInTheLog(t *testing.T) {
 		}
 	})
 	q := &qemuHypervisor{log: r.cfg.Logger, sharer: newSharer(r.cfg)}
-	w := &worker{m: &Manager{cfg: r.cfg}, id: r.vm.ID, status: Status{StartedAt: time.Now().Add(-time.Hour)}}
+	w := &worker{m: &Manager{cfg: r.cfg}, id: r.vm.ID, status: vmspec.Status{StartedAt: time.Now().Add(-time.Hour)}}
 	ctx, cancel := context.WithCancel(t.Context())
 	defer cancel()
 	parts.Go(func() { q.newHandle(r.cfg.Dir, vmspec.Spec{VM: r.vm}).followLimits(ctx, ctx, w) })

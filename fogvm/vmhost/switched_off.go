@@ -4,13 +4,15 @@ import (
 	"fmt"
 	"path/filepath"
 
+	"github.com/formthefog/formation/fogvm/vmhost/internal/rundir"
+	"github.com/formthefog/formation/fogvm/vmhost/vmspec"
 	"github.com/formthefog/formation/internal/codes"
 	"github.com/formthefog/formation/internal/durable"
 )
 
 // staysOff reports whether the guest has switched its VM off, and the owner has neither changed nor
 // stopped the VM since. The shim's last status is the record, so it outlasts the host's reboot.
-func (w *worker) staysOff(want VM) (bool, error) {
+func (w *worker) staysOff(want vmspec.VM) (bool, error) {
 	if w.have == nil || w.currentVM() != nil {
 		return false, nil
 	}
@@ -19,17 +21,12 @@ func (w *worker) staysOff(want VM) (bool, error) {
 		return false, nil
 	}
 	if had := w.have.VM; !want.Run || had.Incarnation != want.Incarnation || had.Restart != want.Restart {
-		last.setReason("", "")
-		if err := durable.WriteJSON(filepath.Join(w.dir, stateFile), last); err != nil {
+		last.SetReason("", "")
+		if err := durable.WriteJSON(filepath.Join(w.dir, rundir.StateFile), last); err != nil {
 			return false, fmt.Errorf("switch the VM on: %w", err)
 		}
 		return false, nil
 	}
-	w.resetStatus(want, Stopped, codes.SwitchedOff, last.Reason)
+	w.resetStatus(want, vmspec.Stopped, codes.SwitchedOff, last.Reason)
 	return true, nil
-}
-
-// errSwitchedOff is the reason of a VM with MayPowerOff whose guest has shut down in order.
-func errSwitchedOff(vm VM) error {
-	return codes.SwitchedOff.Wrap(fmt.Errorf("it was powered off from inside, and stays off; to start it: form start %s", vm.Guest.Hostname))
 }

@@ -12,23 +12,24 @@ import (
 
 	"github.com/formthefog/formation/fogvm/guestwire"
 	"github.com/formthefog/formation/fogvm/vmhost/internal/cgroup"
+	"github.com/formthefog/formation/fogvm/vmhost/internal/rundir"
 	"github.com/formthefog/formation/fogvm/vmhost/internal/shimwire"
 	"github.com/formthefog/formation/fogvm/vmhost/internal/templates"
-	"github.com/formthefog/formation/fogvm/vmhost/internal/vmspec"
+	"github.com/formthefog/formation/fogvm/vmhost/vmspec"
 	"github.com/formthefog/formation/internal/durable"
 	"github.com/formthefog/formation/internal/wakeup"
 )
 
 // SetStandbyVMs sets the list of VMs that do not run here but may have to start at short notice. The
 // Manager makes templates for them in the background, as it does for the VMs of Sync.
-func (m *Manager) SetStandbyVMs(vms []VM) {
+func (m *Manager) SetStandbyVMs(vms []vmspec.VM) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	m.expected = slices.Clone(vms)
 }
 
 // TemplateFor returns the kind of template that a VM would start from now.
-func (m *Manager) TemplateFor(vm VM) (Template, error) {
+func (m *Manager) TemplateFor(vm vmspec.VM) (vmspec.Template, error) {
 	q, isQEMU := m.hyp.(*qemuHypervisor)
 	if !isQEMU {
 		return "", nil
@@ -42,7 +43,7 @@ func (m *Manager) TemplateFor(vm VM) (Template, error) {
 }
 
 // openTemplate opens the best template for a VM, or returns nil. The caller closes it.
-func (q *qemuHypervisor) openTemplate(vm VM, accel string) (*templates.Template, error) {
+func (q *qemuHypervisor) openTemplate(vm vmspec.VM, accel string) (*templates.Template, error) {
 	recipes, err := q.templateRecipes(vm, accel)
 	if err != nil {
 		return nil, err
@@ -77,21 +78,21 @@ func (m *Manager) maintainTemplates(ctx context.Context) {
 }
 
 // startableVMs lists the VMs that may be started here, most urgent first.
-func (m *Manager) startableVMs() (vms []VM, known bool) {
+func (m *Manager) startableVMs() (vms []vmspec.VM, known bool) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	vms = slices.Clone(m.expected)
 	for _, id := range slices.Sorted(maps.Keys(m.desired)) {
 		vms = append(vms, m.desired[id])
 	}
-	return slices.DeleteFunc(vms, func(vm VM) bool { return vm.Validate() != nil }), m.desired != nil && !m.draining
+	return slices.DeleteFunc(vms, func(vm vmspec.VM) bool { return vm.Validate() != nil }), m.desired != nil && !m.draining
 }
 
 // recipesOfAll lists the templates for these VMs. Base templates come first, because they serve
 // more VMs. The error lists the VMs that were skipped.
-func (q *qemuHypervisor) recipesOfAll(vms []VM) ([]templates.Recipe, error) {
+func (q *qemuHypervisor) recipesOfAll(vms []vmspec.VM) ([]templates.Recipe, error) {
 	accel, _ := q.accelerator()
-	by := map[Template][]templates.Recipe{}
+	by := map[vmspec.Template][]templates.Recipe{}
 	var errs []error
 	for _, vm := range vms {
 		recipes, err := q.templateRecipes(vm, accel)
@@ -102,7 +103,7 @@ func (q *qemuHypervisor) recipesOfAll(vms []VM) ([]templates.Recipe, error) {
 			by[r.Of] = append(by[r.Of], r)
 		}
 	}
-	return append(by[BaseTemplate], by[PackTemplate]...), errors.Join(errs...)
+	return append(by[vmspec.BaseTemplate], by[vmspec.PackTemplate]...), errors.Join(errs...)
 }
 
 func (*qemuHypervisor) HostMemory() (total, available uint64, err error) {
@@ -123,7 +124,7 @@ func (q *qemuHypervisor) TemplatesInUse() (map[string]uint64, error) {
 			continue
 		}
 		var spec vmspec.Spec
-		if err := durable.ReadJSONIfExists(filepath.Join(dir, specFile), &spec); err != nil {
+		if err := durable.ReadJSONIfExists(filepath.Join(dir, rundir.SpecFile), &spec); err != nil {
 			return nil, fmt.Errorf("%s: %w", e.Name(), err)
 		}
 		if spec.Template {
@@ -134,7 +135,7 @@ func (q *qemuHypervisor) TemplatesInUse() (map[string]uint64, error) {
 }
 
 // templateRecipes lists the templates that a VM can start from, fastest first.
-func (q *qemuHypervisor) templateRecipes(vm VM, accel string) ([]templates.Recipe, error) {
+func (q *qemuHypervisor) templateRecipes(vm vmspec.VM, accel string) ([]templates.Recipe, error) {
 	// A VM from a template could not return what it has borrowed, and would save its free memory in a sleep;
 	// see vmspec.Spec.HasBalloon.
 	if vm.Confidential != nil || vm.BorrowedBytes > 0 || vm.Sleep.After > 0 || q.cfg.Templates == "off" || q.cfg.Templates != "on" && accel != "tcg" {
@@ -144,8 +145,8 @@ func (q *qemuHypervisor) templateRecipes(vm VM, accel string) ([]templates.Recip
 	if err != nil {
 		return nil, err
 	}
-	base := templates.Recipe{Of: BaseTemplate, Accel: accel,
-		VM: VM{ID: "template", VCPU: vm.VCPU, MemoryBytes: vm.MemoryBytes, Kernel: vm.Kernel, Initrd: vm.Initrd}}
+	base := templates.Recipe{Of: vmspec.BaseTemplate, Accel: accel,
+		VM: vmspec.VM{ID: "template", VCPU: vm.VCPU, MemoryBytes: vm.MemoryBytes, Kernel: vm.Kernel, Initrd: vm.Initrd}}
 	// Guests of one template share pages and kernel addresses, so owners never share a template.
 	base.Key, err = vmspec.CacheKey([]string{qemu, q.cfg.GuestBinary, vm.Kernel, vm.Initrd}, accel, vm.VCPU, vm.MemoryBytes, vm.OwnerKey)
 	if err != nil {
@@ -153,8 +154,8 @@ func (q *qemuHypervisor) templateRecipes(vm VM, accel string) ([]templates.Recip
 	}
 	pack := base
 	load := guestwire.PreloadFor(vm.Guest, vm.MemoryBytes)
-	pack.Of, pack.VM.Lowers, pack.VM.Pack, pack.Load = PackTemplate, vm.Lowers, vm.Pack, &load
-	pack.VM.VolumeBytes = min(vm.VolumeBytes, MinDisk) // only the presence of a placeholder disk matters
+	pack.Of, pack.VM.Lowers, pack.VM.Pack, pack.Load = vmspec.PackTemplate, vm.Lowers, vm.Pack, &load
+	pack.VM.VolumeBytes = min(vm.VolumeBytes, vmspec.MinDisk) // only the presence of a placeholder disk matters
 	pack.VM.Toolbox = vm.Toolbox
 	if pack.Key, err = vmspec.CacheKey(vm.Lowers, base.Key, load, pack.VM.VolumeBytes, vm.Toolbox); err != nil {
 		return nil, err

@@ -15,13 +15,14 @@ import (
 	"github.com/formthefog/formation/fogvm/guestwire"
 	"github.com/formthefog/formation/fogvm/vmhost/internal/shimwire"
 	"github.com/formthefog/formation/fogvm/vmhost/internal/templates"
+	"github.com/formthefog/formation/fogvm/vmhost/vmspec"
 	"github.com/formthefog/formation/internal/boottime"
 	"github.com/formthefog/formation/internal/testing/testtier"
 	"github.com/formthefog/formation/store/run"
 )
 
 // makeTemplateNow gives the Manager a template for a VM without the pool's delay.
-func (x *managed) makeTemplateNow(t *testing.T, vm VM, of Template) *templates.Template {
+func (x *managed) makeTemplateNow(t *testing.T, vm vmspec.VM, of vmspec.Template) *templates.Template {
 	t.Helper()
 	q := x.hyp.(*qemuHypervisor)
 	accel, _ := q.accelerator()
@@ -42,28 +43,28 @@ func TestVMsStartFromATemplate(t *testing.T) {
 	r.vm.Lowers = slices.Insert(r.vm.Lowers, len(r.vm.Lowers)-1, filepath.Join(filepath.Dir(r.vm.Kernel), "modules.sqfs"))
 	r.vm.Guest.Instance = strings.Repeat("a", 32)
 	r.vm.Guest.Mesh = &guestwire.MeshConfig{Network: "test", Owner: stmt.Key{1}, Node: stmt.Key{2}}
-	r.vm.VolumeBytes, r.vm.Guest.Volumes = MinDisk, []run.Volume{{Path: "/data", Bytes: MinDisk}}
+	r.vm.VolumeBytes, r.vm.Guest.Volumes = vmspec.MinDisk, []run.Volume{{Path: "/data", Bytes: vmspec.MinDisk}}
 	m := r.manage(t)
-	m.makeTemplateNow(t, r.vm, BaseTemplate)
-	m.makeTemplateNow(t, r.vm, PackTemplate)
-	m.SetStandbyVMs([]VM{r.vm})
+	m.makeTemplateNow(t, r.vm, vmspec.BaseTemplate)
+	m.makeTemplateNow(t, r.vm, vmspec.PackTemplate)
+	m.SetStandbyVMs([]vmspec.VM{r.vm})
 	t.Parallel() // only now: a pack's template gets a tenth of the CPU time of the other tests' VMs
-	named := func(id string) VM {
+	named := func(id string) vmspec.VM {
 		vm := r.vm
 		vm.ID = id
 		return vm
 	}
 	seen := map[string]string{}
 	// up waits for a VM, and checks that it has the current time and its own identity.
-	up := func(t *testing.T, id string, from Template) Status {
+	up := func(t *testing.T, id string, from vmspec.Template) vmspec.Status {
 		t.Helper()
-		s := m.await(t, r, id, "ready on the mesh", func(s Status) bool { return ready(s) && s.MeshKey != "" })
+		s := m.await(t, r, id, "ready on the mesh", func(s vmspec.Status) bool { return ready(s) && s.MeshKey != "" })
 		if s.Template != from {
 			t.Errorf("%s started from %q, want %q", id, s.Template, from)
 		}
 		checkMemoryIsNotMerged(t, s)
 		serials := m.shellIn(t, id, "cd /sys/block; cat vda/serial vda/size vdb/serial vdb/size vd[ab]/queue/write_cache")
-		if want := fmt.Sprintf("%s%d\n%s%d\nwrite back\nwrite back", guestwire.DiskSerial, r.vm.DiskBytes/512, guestwire.VolumesSerial, MinDisk/512); serials != want {
+		if want := fmt.Sprintf("%s%d\n%s%d\nwrite back\nwrite back", guestwire.DiskSerial, r.vm.DiskBytes/512, guestwire.VolumesSerial, vmspec.MinDisk/512); serials != want {
 			t.Errorf("%s: its first disks are %q, want %q", id, serials, want)
 		}
 		before := time.Now().Unix()
@@ -82,8 +83,8 @@ func TestVMsStartFromATemplate(t *testing.T) {
 
 	t.Run("clones differ, and a reboot keeps the disk", func(t *testing.T) {
 		m.sync(t, named("a-0"), named("b-0"))
-		first := up(t, "a-0", PackTemplate)
-		up(t, "b-0", PackTemplate)
+		first := up(t, "a-0", vmspec.PackTemplate)
+		up(t, "b-0", vmspec.PackTemplate)
 		// The template has read the pack's version of that file.
 		m.shellIn(t, "a-0", "echo mine >/etc/debian_version")
 		if got := m.shellIn(t, "b-0", "cat /etc/debian_version"); got == "mine" {
@@ -96,8 +97,8 @@ func TestVMsStartFromATemplate(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		s := m.await(t, r, "a-0", "back", func(s Status) bool { return ready(s) && s.StartedAt.After(first.StartedAt) })
-		if got := m.shellIn(t, "a-0", "cat /etc/debian_version"); got != "mine" || s.Template != PackTemplate || s.SSHHostKey != first.SSHHostKey {
+		s := m.await(t, r, "a-0", "back", func(s vmspec.Status) bool { return ready(s) && s.StartedAt.After(first.StartedAt) })
+		if got := m.shellIn(t, "a-0", "cat /etc/debian_version"); got != "mine" || s.Template != vmspec.PackTemplate || s.SSHHostKey != first.SSHHostKey {
 			t.Errorf("after a reboot the file contains %q, status %+v; want the same file, template and host key", got, s)
 		}
 		if id := m.shellIn(t, "a-0", "cat /proc/sys/kernel/random/boot_id"); seen[id] != "" {
@@ -111,19 +112,19 @@ func TestVMsStartFromATemplate(t *testing.T) {
 		vm := named("fenced-0")
 		vm.Fenced = true
 		m.sync(t, vm)
-		if s := m.await(t, r, vm.ID, "paused", func(s Status) bool { return s.Reason == pausedReason }); !s.AgentAt.IsZero() {
+		if s := m.await(t, r, vm.ID, "paused", func(s vmspec.Status) bool { return s.Reason == shimwire.PausedReason }); !s.AgentAt.IsZero() {
 			t.Errorf("the fenced VM ran without a lease: %+v", s)
 		}
 		if err := m.RunUntil(t.Context(), vm.ID, boottime.Now()+time.Hour); err != nil {
 			t.Fatal(err)
 		}
-		up(t, vm.ID, PackTemplate)
+		up(t, vm.ID, vmspec.PackTemplate)
 	})
 	t.Run("a systemd VM uses the base template", func(t *testing.T) {
 		vm := named("systemd-0")
 		vm.Guest.Init = guestwire.InitSystemd
 		m.sync(t, vm)
-		up(t, vm.ID, BaseTemplate)
+		up(t, vm.ID, vmspec.BaseTemplate)
 		if got := m.shellIn(t, vm.ID, "cat /proc/1/comm"); got != "systemd" {
 			t.Errorf("process 1 is %s", got)
 		}
@@ -137,12 +138,12 @@ func TestAGuestFromATemplateUsesAllItsMemory(t *testing.T) {
 	r := qemuRig(t)
 	r.cfg.Templates, r.vm.VCPU, r.vm.MemoryBytes, r.vm.Guest.Entrypoint, r.vm.Guest.Expose = "on", 1, 1<<30, nil, nil
 	m := r.manage(t)
-	made := m.makeTemplateNow(t, r.vm, BaseTemplate)
+	made := m.makeTemplateNow(t, r.vm, vmspec.BaseTemplate)
 	if _, err := made.Memory.WriteAt([]byte{1}, 0); err == nil {
 		t.Error("the template's memory file is writable")
 	}
 	m.sync(t, r.vm)
-	if s := m.await(t, r, "web-0", "ready", ready); s.Template != BaseTemplate {
+	if s := m.await(t, r, "web-0", "ready", ready); s.Template != vmspec.BaseTemplate {
 		t.Fatalf("%+v", s)
 	}
 	m.shellIn(t, "web-0", "dd if=/dev/zero of=/dev/null bs=850M count=1")
@@ -153,7 +154,7 @@ func TestVMBootsWhenItsTemplateFails(t *testing.T) {
 	r := qemuRig(t)
 	r.cfg.Templates, r.vm.VCPU, r.vm.Guest.Entrypoint, r.vm.Guest.Expose = "on", 1, nil, nil
 	m := r.manage(t)
-	made := m.makeTemplateNow(t, r.vm, BaseTemplate)
+	made := m.makeTemplateNow(t, r.vm, vmspec.BaseTemplate)
 	nonsense, err := os.Open(r.vm.Initrd)
 	if err != nil {
 		t.Fatal(err)
@@ -161,11 +162,11 @@ func TestVMBootsWhenItsTemplateFails(t *testing.T) {
 	defer made.Devices.Close()
 	made.Devices = nonsense
 	m.sync(t, r.vm)
-	s := m.await(t, r, "web-0", "ready", func(s Status) bool { return ready(s) || s.Phase == Failed })
+	s := m.await(t, r, "web-0", "ready", func(s vmspec.Status) bool { return ready(s) || s.Phase == vmspec.Failed })
 	if !ready(s) || s.Template != "" || s.Launches != 1 {
 		t.Errorf("%+v", s)
 	}
-	if from, err := m.TemplateFor(r.vm); from == BaseTemplate || err != nil {
+	if from, err := m.TemplateFor(r.vm); from == vmspec.BaseTemplate || err != nil {
 		t.Errorf("the next VM would start from %q, want the broken template dropped: %v", from, err)
 	}
 }
@@ -194,30 +195,30 @@ func TestWhichVMsShareATemplate(t *testing.T) {
 		return path
 	}
 	q := &qemuHypervisor{cfg: Config{QEMU: file("qemu", ""), GuestBinary: file("agent", "")}}
-	first := VM{ID: "a-0", OwnerKey: "ann", VCPU: 1, MemoryBytes: 512 << 20, Kernel: file("kernel", ""), Initrd: file("initrd", ""), Lowers: []string{file("root", "")}}
+	first := vmspec.VM{ID: "a-0", OwnerKey: "ann", VCPU: 1, MemoryBytes: 512 << 20, Kernel: file("kernel", ""), Initrd: file("initrd", ""), Lowers: []string{file("root", "")}}
 	for _, c := range []struct {
 		other  string
-		change func(*VM)
+		change func(*vmspec.VM)
 		shared string
 	}{
-		{"replica", func(vm *VM) { vm.ID, vm.Guest.Slot, vm.Fenced = "a-1", 1, true }, "[pack base]"},
-		{"disk", func(vm *VM) { vm.DiskBytes = 1 << 30 }, "[pack base]"},
-		{"number of disks", func(vm *VM) { vm.VolumeBytes = 1 << 30 }, "[base]"},
-		{"environment", func(vm *VM) { vm.Guest.Env = []guestwire.EnvVar{{Key: "A", Value: "b"}} }, "[pack base]"},
-		{"layer", func(vm *VM) { vm.Lowers = []string{file("app", ""), vm.Lowers[0]} }, "[base]"},
-		{"content of a layer", func(*VM) { file("root", "repaired") }, "[base]"},
-		{"owner", func(vm *VM) { vm.OwnerKey = "bo" }, "[]"},
-		{"memory", func(vm *VM) { vm.MemoryBytes *= 2 }, "[]"},
-		{"number of processors", func(vm *VM) { vm.VCPU++ }, "[]"},
-		{"kernel", func(vm *VM) { vm.Kernel = file("kernel2", "") }, "[]"},
-		{"QEMU", func(*VM) { file("qemu", "upgraded") }, "[]"},
-		{"agent", func(*VM) { file("agent", "upgraded") }, "[]"},
+		{"replica", func(vm *vmspec.VM) { vm.ID, vm.Guest.Slot, vm.Fenced = "a-1", 1, true }, "[pack base]"},
+		{"disk", func(vm *vmspec.VM) { vm.DiskBytes = 1 << 30 }, "[pack base]"},
+		{"number of disks", func(vm *vmspec.VM) { vm.VolumeBytes = 1 << 30 }, "[base]"},
+		{"environment", func(vm *vmspec.VM) { vm.Guest.Env = []guestwire.EnvVar{{Key: "A", Value: "b"}} }, "[pack base]"},
+		{"layer", func(vm *vmspec.VM) { vm.Lowers = []string{file("app", ""), vm.Lowers[0]} }, "[base]"},
+		{"content of a layer", func(*vmspec.VM) { file("root", "repaired") }, "[base]"},
+		{"owner", func(vm *vmspec.VM) { vm.OwnerKey = "bo" }, "[]"},
+		{"memory", func(vm *vmspec.VM) { vm.MemoryBytes *= 2 }, "[]"},
+		{"number of processors", func(vm *vmspec.VM) { vm.VCPU++ }, "[]"},
+		{"kernel", func(vm *vmspec.VM) { vm.Kernel = file("kernel2", "") }, "[]"},
+		{"QEMU", func(*vmspec.VM) { file("qemu", "upgraded") }, "[]"},
+		{"agent", func(*vmspec.VM) { file("agent", "upgraded") }, "[]"},
 	} {
 		second := first
 		before, err1 := q.templateRecipes(first, "tcg")
 		c.change(&second)
 		after, err2 := q.templateRecipes(second, "tcg")
-		var shared []Template
+		var shared []vmspec.Template
 		for i := range after {
 			if before[i].Key == after[i].Key {
 				shared = append(shared, after[i].Of)

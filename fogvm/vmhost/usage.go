@@ -16,8 +16,9 @@ import (
 
 	"github.com/formthefog/formation/fogvm/vmhost/internal/disks"
 	"github.com/formthefog/formation/fogvm/vmhost/internal/meter"
+	"github.com/formthefog/formation/fogvm/vmhost/internal/rundir"
 	"github.com/formthefog/formation/fogvm/vmhost/internal/shimwire"
-	"github.com/formthefog/formation/fogvm/vmhost/internal/vmspec"
+	"github.com/formthefog/formation/fogvm/vmhost/vmspec"
 	"github.com/formthefog/formation/internal/durable"
 )
 
@@ -29,18 +30,9 @@ type (
 )
 
 const (
-	// usageDir, in a Manager's Dir, has the readings that keepers have saved.
-	usageDir = ".usage"
 	// usageTimeout limits the wait for all shims. A slower shim's last saved reading is used.
 	usageTimeout = 2 * time.Second
 )
-
-// usageDirOf returns the usageDir that belongs to a run directory.
-func usageDirOf(runDir string) string { return filepath.Join(filepath.Dir(runDir), usageDir) }
-
-func newMeter(vm VM, source string) *meter.Meter {
-	return meter.New(meter.Reading{Source: source, VM: vm.ID, Owner: vm.OwnerKey, Name: vm.Guest.Hostname, Pack: vm.Pack, VCPU: vm.VCPU, MemoryBytes: vm.MemoryBytes})
-}
 
 // ReadUsage returns one reading for each run of a VM: for those that go on, and for those that have
 // ended since the first call, until ForgetUsage. A run may be missing from one call and return in the
@@ -58,7 +50,7 @@ func (m *Manager) ReadUsage(ctx context.Context) ([]VMUsage, error) {
 		asking.Go(func() error { live[i], errs[i] = w.readUsage(ctx); return nil })
 	}
 	waitErr := asking.Wait()
-	saved, err := meter.Load(filepath.Join(m.cfg.Dir, usageDir))
+	saved, err := meter.Load(filepath.Join(m.cfg.Dir, rundir.UsageDir))
 	byRun := map[string]VMUsage{}
 	for _, r := range saved {
 		byRun[r.Run] = r
@@ -82,7 +74,7 @@ func (m *Manager) ReadUsage(ctx context.Context) ([]VMUsage, error) {
 
 // ForgetUsage deletes the reading of a run that has ended.
 func (m *Manager) ForgetUsage(run string) error {
-	return meter.Forget(filepath.Join(m.cfg.Dir, usageDir), run)
+	return meter.Forget(filepath.Join(m.cfg.Dir, rundir.UsageDir), run)
 }
 
 // MeasureStorage returns the space that each replica takes, also if it does not run here. It reads the
@@ -125,7 +117,7 @@ func (o *outsideMeter) hasRun(run string) bool {
 	return o.meter != nil && o.meter.Reading().Run == run
 }
 
-func (o *outsideMeter) readUsage(dir string, st Status) (VMUsage, error) {
+func (o *outsideMeter) readUsage(dir string, st vmspec.Status) (VMUsage, error) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	cpu, resident, err := meter.MeasureProcess(st.PID)
@@ -134,8 +126,8 @@ func (o *outsideMeter) readUsage(dir string, st Status) (VMUsage, error) {
 	}
 	if err == nil && o.pid != st.PID {
 		var spec vmspec.Spec
-		if err = durable.ReadJSON(filepath.Join(dir, specFile), &spec); err == nil {
-			o.meter, o.pid, o.firstCPU = newMeter(spec.VM, meter.Partial), st.PID, cpu
+		if err = durable.ReadJSON(filepath.Join(dir, rundir.SpecFile), &spec); err == nil {
+			o.meter, o.pid, o.firstCPU = rundir.NewMeter(spec.VM, meter.Partial), st.PID, cpu
 		}
 	}
 	if err != nil {

@@ -9,8 +9,9 @@ import (
 	"testing"
 
 	"github.com/formthefog/formation/fogvm/vmhost/internal/meter"
+	"github.com/formthefog/formation/fogvm/vmhost/internal/rundir"
 	"github.com/formthefog/formation/fogvm/vmhost/internal/shimwire"
-	"github.com/formthefog/formation/fogvm/vmhost/internal/vmspec"
+	"github.com/formthefog/formation/fogvm/vmhost/vmspec"
 	"github.com/formthefog/formation/internal/durable"
 	"github.com/formthefog/formation/internal/testing/testwait"
 )
@@ -56,8 +57,8 @@ func (releasedShim) open(context.Context, shimwire.Request) (net.Conn, error) {
 }
 
 func TestTheVMOfAnOlderShimIsMeasuredInPart(t *testing.T) {
-	w := &worker{dir: t.TempDir(), inst: releasedShim{}, status: Status{PID: os.Getpid(), Ready: true}}
-	must(t, durable.WriteJSON(filepath.Join(w.dir, specFile), vmspec.Spec{VM: VM{ID: "web-0", VCPU: 2}}))
+	w := &worker{dir: t.TempDir(), inst: releasedShim{}, status: vmspec.Status{PID: os.Getpid(), Ready: true}}
+	must(t, durable.WriteJSON(filepath.Join(w.dir, rundir.SpecFile), vmspec.Spec{VM: vmspec.VM{ID: "web-0", VCPU: 2}}))
 	first, err := w.readUsage(t.Context())
 	if err != nil || first.Source != meter.Partial || first.VCPU != 2 || first.CPU != 0 || first.ResidentBytes == 0 {
 		t.Fatalf("the first reading is %+v (%v)", first, err)
@@ -85,9 +86,9 @@ func (s lyingShim) open(context.Context, shimwire.Request) (net.Conn, error) {
 func TestAShimCannotPutItsUsageOnAnotherOwner(t *testing.T) {
 	m := &Manager{cfg: Config{Dir: t.TempDir()}}
 	(&managed{Manager: m}).readUsage(t, 0)
-	own, other := newMeter(VM{ID: "web-0", OwnerKey: "ann"}, meter.Measured), newMeter(VM{ID: "db-0", OwnerKey: "bob"}, meter.Measured)
+	own, other := rundir.NewMeter(vmspec.VM{ID: "web-0", OwnerKey: "ann"}, meter.Measured), rundir.NewMeter(vmspec.VM{ID: "db-0", OwnerKey: "bob"}, meter.Measured)
 	for _, kept := range []*meter.Meter{own, other} {
-		_, err := kept.Save(filepath.Join(m.cfg.Dir, usageDir))
+		_, err := kept.Save(filepath.Join(m.cfg.Dir, rundir.UsageDir))
 		must(t, err)
 	}
 	for run, annSent := range map[string]uint64{own.Reading().Run: 9, other.Reading().Run: 0, "new": 0} {

@@ -18,7 +18,8 @@ import (
 
 	"github.com/formthefog/formation/fogvm/guestwire"
 	"github.com/formthefog/formation/fogvm/vmhost/internal/guestnet"
-	"github.com/formthefog/formation/fogvm/vmhost/internal/vmspec"
+	"github.com/formthefog/formation/fogvm/vmhost/internal/rundir"
+	"github.com/formthefog/formation/fogvm/vmhost/vmspec"
 	"github.com/formthefog/formation/internal/durable"
 	"github.com/formthefog/formation/internal/testing/testtier"
 	"github.com/formthefog/formation/internal/testing/testwait"
@@ -82,10 +83,10 @@ func TestVMOnABridge(t *testing.T) {
 // Beside the VMs of parallel tests, a pack's template would get too little CPU time.
 func TestVMFromATemplateOnABridge(t *testing.T) {
 	testtier.NeedAll(t)
-	vmOnABridge(t, PackTemplate)
+	vmOnABridge(t, vmspec.PackTemplate)
 }
 
-func vmOnABridge(t *testing.T, from Template) {
+func vmOnABridge(t *testing.T, from vmspec.Template) {
 	r := qemuRig(t)
 	if from != "" {
 		r.cfg.Templates = "on"
@@ -109,7 +110,7 @@ signal.pause()`}
 		m.makeTemplateNow(t, r.vm, from)
 	}
 	m.sync(t, r.vm)
-	m.await(t, r, "web-0", "on the bridge and ready", func(s Status) bool {
+	m.await(t, r, "web-0", "on the bridge and ready", func(s vmspec.Status) bool {
 		return ready(s) && s.Template == from && s.BridgeAddress == leasedToVM+"/24"
 	})
 
@@ -152,7 +153,7 @@ signal.pause()`}
 
 	r.vm.Run = false
 	m.sync(t, r.vm)
-	m.await(t, r, "web-0", "stopped", func(s Status) bool { return s.Phase == Stopped && s.BridgeAddress == "" })
+	m.await(t, r, "web-0", "stopped", func(s vmspec.Status) bool { return s.Phase == vmspec.Stopped && s.BridgeAddress == "" })
 	if links := x.host.Run("ip", "-o", "link"); strings.Contains(links, "formd") {
 		t.Errorf("a network interface was not removed:\n%s", links)
 	}
@@ -191,7 +192,7 @@ func TestBridgeRulesAreSwept(t *testing.T) {
 	}))
 	dir := t.TempDir()
 	must(t, os.Mkdir(filepath.Join(dir, "web-0"), 0o700))
-	must(t, durable.WriteJSON(filepath.Join(dir, "web-0", specFile), vmspec.Spec{VM: VM{ID: "web-0"}, Bridge: card}))
+	must(t, durable.WriteJSON(filepath.Join(dir, "web-0", rundir.SpecFile), vmspec.Spec{VM: vmspec.VM{ID: "web-0"}, Bridge: card}))
 	if rules := x.host.Run("nft", "list", "ruleset"); !strings.Contains(rules, card.Number) {
 		t.Fatalf("the setup created no nftables rules for the guest: %q", rules)
 	}

@@ -10,6 +10,9 @@ import (
 	"time"
 
 	"github.com/formthefog/formation/fogvm/guestwire"
+	"github.com/formthefog/formation/fogvm/vmhost/internal/rundir"
+	"github.com/formthefog/formation/fogvm/vmhost/internal/shimwire"
+	"github.com/formthefog/formation/fogvm/vmhost/vmspec"
 	"github.com/formthefog/formation/internal/boottime"
 	"github.com/formthefog/formation/internal/codes"
 	"github.com/formthefog/formation/internal/testing/testtier"
@@ -43,14 +46,14 @@ func TestGuestUsesCopiedDisks(t *testing.T) {
 	}
 
 	go a.Exec(ctx, vm.ID, guestwire.ExecRequest{Argv: []string{"sh", "-c", "sync; echo b >/proc/sysrq-trigger"}}, discardConn(t))
-	a.await(t, a.r, vm.ID, "rebooted", func(s Status) bool { return ready(s) && s.PID != first.PID && s.ShimPID == first.ShimPID })
+	a.await(t, a.r, vm.ID, "rebooted", func(s vmspec.Status) bool { return ready(s) && s.PID != first.PID && s.ShimPID == first.ShimPID })
 
 	// Without its standby the guest waits. It can be paused meanwhile, and sees no error.
 	end()
 	a.shell(t, "(seq 1001 2000 >>/data/rows && sync /data/rows; echo $? >/run/synced) >/dev/null 2>&1 &")
-	a.await(t, a.r, vm.ID, "waiting for its standby", func(s Status) bool { return s.Why.Code == codes.AwaitsCopy })
+	a.await(t, a.r, vm.ID, "waiting for its standby", func(s vmspec.Status) bool { return s.Why.Code == codes.AwaitsCopy })
 	must(t, a.Pause(ctx, vm.ID))
-	a.await(t, a.r, vm.ID, "paused", func(s Status) bool { return s.Reason == pausedReason })
+	a.await(t, a.r, vm.ID, "paused", func(s vmspec.Status) bool { return s.Reason == shimwire.PausedReason })
 	must(t, a.RunUntil(ctx, vm.ID, boottime.Now()+time.Hour))
 	if got := a.shell(t, "cat /run/synced 2>/dev/null || true"); got != "" {
 		t.Errorf("a flush ended without the standby, with %s", got)
@@ -85,7 +88,9 @@ func TestGuestBeginsItsLogAfterAnUpdateBeside(t *testing.T) {
 	r := copiedRig(t)
 	r.cfg.CheckpointEvery, r.vm.VolumeBytes, r.vm.Guest.Volumes = time.Hour, 0, nil
 	a, b := newCopyNode(t, r, 1), newCopyNode(t, fakeRig(t), 2)
-	hasWritten := func(level codes.Written) func(Status) bool { return func(s Status) bool { return s.Written == level } }
+	hasWritten := func(level codes.Written) func(vmspec.Status) bool {
+		return func(s vmspec.Status) bool { return s.Written == level }
+	}
 	a.found()
 	a.run(r.vm)
 	a.await(t, r, r.vm.ID, "known to be blank", hasWritten(codes.WrittenNothing))
@@ -94,7 +99,7 @@ func TestGuestBeginsItsLogAfterAnUpdateBeside(t *testing.T) {
 	both, next := r.vm, r.vm
 	next.Pack, next.Restart, both.Next = "second", 1, &next
 	a.sync(t, both)
-	before := a.await(t, r, next.ID, "two ready VMs", func(s Status) bool { return s.Next != nil && ready(*s.Next) })
+	before := a.await(t, r, next.ID, "two ready VMs", func(s vmspec.Status) bool { return s.Next != nil && ready(*s.Next) })
 	if s := a.runAlone(next); s.PID != before.Next.PID {
 		t.Fatalf("want the next VM, without a restart: %+v", s)
 	}
@@ -104,7 +109,7 @@ func TestGuestBeginsItsLogAfterAnUpdateBeside(t *testing.T) {
 	a.stop(next)
 	end()
 	b.followAtRest(a)
-	holders, standbys := filepath.Join(r.cfg.Dir, next.ID, diskFile), filepath.Join(b.r.cfg.Dir, ".copies", next.ID, "root.raw")
+	holders, standbys := filepath.Join(r.cfg.Dir, next.ID, rundir.DiskFile), filepath.Join(b.r.cfg.Dir, ".copies", next.ID, "root.raw")
 	if out, err := exec.Command("cmp", holders, standbys).CombinedOutput(); err != nil {
 		t.Errorf("the standby has another disk: %v: %s", err, out)
 	}
@@ -150,7 +155,7 @@ func TestCopiedGuestInTrouble(t *testing.T) {
 	a.run(vm)
 
 	a.shell(t, "(yes | head -c 80M >/big && sync; echo $? >/run/done) >/dev/null 2>&1 &")
-	a.await(t, r, vm.ID, "paused on a full host", func(s Status) bool { return strings.Contains(s.Reason, "No space left") })
+	a.await(t, r, vm.ID, "paused on a full host", func(s vmspec.Status) bool { return strings.Contains(s.Reason, "No space left") })
 	must(t, remount(syscall.MS_REMOUNT, "2g"))
 	if got := a.shell(t, await); got != "0" {
 		t.Errorf("after the host was full: %s", got)
@@ -158,7 +163,7 @@ func TestCopiedGuestInTrouble(t *testing.T) {
 
 	stall := func() {
 		a.shell(t, "rm -f /run/done; (date >/data/now && sync /data/now; echo $? >/run/done) >/dev/null 2>&1 &")
-		a.await(t, r, vm.ID, "waiting for its standby", func(s Status) bool { return s.Why.Code == codes.AwaitsCopy })
+		a.await(t, r, vm.ID, "waiting for its standby", func(s vmspec.Status) bool { return s.Why.Code == codes.AwaitsCopy })
 	}
 	end()
 	stall()
@@ -183,7 +188,7 @@ func TestCopiedGuestInTrouble(t *testing.T) {
 	a.stop(vm)
 	c := a.openCopy(false)
 	defer c.Close()
-	if log, err := os.ReadFile(filepath.Join(r.cfg.Dir, vm.ID, shimLog)); !c.State().Clean || strings.Contains(string(log), "SIGKILL") {
+	if log, err := os.ReadFile(filepath.Join(r.cfg.Dir, vm.ID, rundir.ShimLog)); !c.State().Clean || strings.Contains(string(log), "SIGKILL") {
 		t.Errorf("a stop without the standby was not orderly: %v\n%s", err, log)
 	}
 }

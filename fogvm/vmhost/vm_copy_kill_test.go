@@ -12,6 +12,7 @@ import (
 
 	"github.com/formthefog/formation/fogvm/guestwire"
 	"github.com/formthefog/formation/fogvm/vmhost/internal/disks"
+	"github.com/formthefog/formation/fogvm/vmhost/vmspec"
 	"github.com/formthefog/formation/internal/testing/testwait"
 	"github.com/formthefog/formation/store/run"
 )
@@ -40,7 +41,7 @@ func TestKillDuringACopyLosesNoRow(t *testing.T) {
 	insert := func() { sh("seq 100 >>/data/rows; sync -f /data") }
 	restartedWith := func(rows int) {
 		t.Helper()
-		s = m.await(t, r, "web-0", "ready again", func(now Status) bool { return ready(now) && now.PID != s.PID })
+		s = m.await(t, r, "web-0", "ready again", func(now vmspec.Status) bool { return ready(now) && now.PID != s.PID })
 		if got := sh("wc -l </data/rows"); got != strconv.Itoa(rows) {
 			t.Fatalf("%s rows, want %d", got, rows)
 		}

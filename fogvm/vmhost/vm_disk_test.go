@@ -7,9 +7,13 @@ import (
 	"os"
 	"path/filepath"
 	"strings"
+	"syscall"
 	"testing"
 
 	"github.com/formthefog/formation/fogvm/guestwire"
+	"github.com/formthefog/formation/fogvm/vmhost/internal/rundir"
+	"github.com/formthefog/formation/fogvm/vmhost/vmspec"
+	"github.com/formthefog/formation/internal/durable"
 )
 
 // A guest's files survive a full disk, a larger disk and a change of layers. Debian's temporary
@@ -21,12 +25,12 @@ func TestGuestDisk(t *testing.T) {
 	r.vm.Guest.Entrypoint, r.vm.Guest.Expose = []string{"sleep", "infinity"}, nil
 	r.vm.Guest.Health = readyAtOnce
 	m := r.manage(t)
-	restart := func(what string) Status {
+	restart := func(what string) vmspec.Status {
 		t.Helper()
 		r.vm.Restart++
 		m.sync(t, r.vm)
-		return m.await(t, r, "web-0", "up "+what, func(s Status) bool {
-			return s.Restart == r.vm.Restart && s.Phase == Running && s.Disk.Bytes > 0
+		return m.await(t, r, "web-0", "up "+what, func(s vmspec.Status) bool {
+			return s.Restart == r.vm.Restart && s.Phase == vmspec.Running && s.Disk.Bytes > 0
 		})
 	}
 	sh := func(script string) string {
@@ -107,7 +111,7 @@ func TestProgramsRunWhileChangesAreTransferred(t *testing.T) {
 		if _, err := io.CopyN(io.Discard, changes, 1); err != nil {
 			t.Fatal(err)
 		}
-		m.await(t, r, "web-0", "withdrawn", func(s Status) bool { return !s.Ready && strings.Contains(s.Reason, "form commit") })
+		m.await(t, r, "web-0", "withdrawn", func(s vmspec.Status) bool { return !s.Ready && strings.Contains(s.Reason, "form commit") })
 		const look = "cat /sys/fs/cgroup/formation-app/cgroup.freeze; ls /run/formation/disk | grep changes || true"
 		if got := m.shell(t, look); got != c.frozen {
 			t.Errorf("disk %s: wrong freeze state or temporary files during the transfer: %q", c.disk, got)
@@ -116,5 +120,53 @@ func TestProgramsRunWhileChangesAreTransferred(t *testing.T) {
 			t.Errorf("disk %s: transferred %d bytes, %v; freeze state and temporary files afterwards: %q", c.disk, n, err, m.shell(t, look))
 		}
 		m.await(t, r, "web-0", "ready again", ready)
+	}
+}
+
+// A real VM waits until the host has space again, and loses nothing.
+func TestVMOnAFullHost(t *testing.T) {
+	t.Parallel()
+	r := quickRig(t)
+	must(t, os.MkdirAll(r.cfg.Dir, 0o711))
+	small := filepath.Join(r.cfg.Dir, "web-0")
+	must(t, os.Mkdir(small, 0o700))
+	if err := syscall.Mount("tmpfs", small, "tmpfs", 0, "size=48m,mode=0700"); err != nil {
+		t.Skipf("cannot mount a small file system: %v", err)
+	}
+	defer func() {
+		if err := syscall.Unmount(small, syscall.MNT_DETACH); err != nil {
+			t.Error(err)
+		}
+	}()
+	// The folder must belong to this VM, or the Manager would delete the mount point.
+	must(t, durable.SaveJSON(filepath.Join(small, rundir.SpecFile), vmspec.Spec{VM: r.vm}))
+	m := r.manage(t)
+	m.sync(t, r.vm)
+	before := m.await(t, r, "web-0", "ready", ready)
+	written := make(chan string, 1)
+	go func() {
+		out, code := m.exec(t, "web-0", guestwire.ExecRequest{Argv: []string{"sh", "-c", "head -c 96000000 /dev/urandom >/big && sync && wc -c </big"}})
+		written <- fmt.Sprint(strings.TrimSpace(out), " ", code)
+	}()
+	s := m.await(t, r, "web-0", "paused", func(s vmspec.Status) bool {
+		return s.Phase == vmspec.Unhealthy && strings.Contains(s.Reason, "No space left")
+	})
+	if s.Ready || s.PID != before.PID {
+		t.Errorf("got %+v", s)
+	}
+	if err := syscall.Mount("tmpfs", small, "tmpfs", syscall.MS_REMOUNT, "size=256m"); err != nil {
+		t.Fatal(err)
+	}
+	if s := m.await(t, r, "web-0", "ready again", ready); s.PID != before.PID {
+		t.Errorf("rebooted: %+v, was %+v", s, before)
+	}
+	if got := <-written; got != "96000000 0" {
+		t.Errorf("wrote %q", got)
+	}
+	r.vm.Run = false
+	m.sync(t, r.vm)
+	m.await(t, r, "web-0", "stopped", func(s vmspec.Status) bool { return s.Phase == vmspec.Stopped })
+	if err := os.Remove(filepath.Join(small, rundir.DiskFile)); err != nil {
+		t.Error(err)
 	}
 }

@@ -2,13 +2,15 @@ package vmhost
 
 import (
 	"os"
-	"os/exec"
 	"path/filepath"
 	"slices"
 	"strings"
 	"testing"
 
 	"github.com/formthefog/formation/fogvm/guestwire"
+	"github.com/formthefog/formation/fogvm/vmhost/internal/rundir"
+	"github.com/formthefog/formation/fogvm/vmhost/internal/vmtest"
+	"github.com/formthefog/formation/fogvm/vmhost/vmspec"
 	"github.com/formthefog/formation/internal/testing/testwait"
 	"github.com/formthefog/formation/store/run"
 )
@@ -16,31 +18,14 @@ import (
 // imageRig runs a container image that has these layers.
 func imageRig(t *testing.T, layers ...string) rig {
 	r := quickRig(t)
-	base := filepath.Dir(r.vm.Kernel)
-	r.vm.Lowers, r.vm.Toolbox = append(layers, filepath.Join(base, "modules.sqfs"), filepath.Join(base, "rootfs.sqfs")), 2
-	r.vm.VCPU, r.cfg.StopTimeout = 1, r.patience
-	r.vm.Guest = guestwire.Config{Hostname: "web", Name: "web", Settings: run.Settings{Image: "web:1"}}
+	r.vm, r.cfg.StopTimeout = vmtest.AsImage(r.vm, layers...), r.patience
 	return r
-}
-
-// makeLayer makes a layer of pseudo files, as mksquashfs describes them.
-func makeLayer(t *testing.T, files ...string) string {
-	qemuRig(t) // skips the test where there are no real VMs
-	layer := filepath.Join(t.TempDir(), "layer.sqfs")
-	args := []string{t.TempDir(), layer, "-comp", "zstd"}
-	for _, f := range files {
-		args = append(args, "-p", f)
-	}
-	if out, err := exec.Command("mksquashfs", args...).CombinedOutput(); err != nil {
-		t.Fatalf("%v: %s", err, out)
-	}
-	return layer
 }
 
 func (r rig) awaitLog(t *testing.T, text string) {
 	t.Helper()
 	testwait.Until(t, r.patience, "the log has "+text, func() bool {
-		log, err := os.ReadFile(filepath.Join(r.cfg.Dir, "web-0", appLog))
+		log, err := os.ReadFile(filepath.Join(r.cfg.Dir, "web-0", rundir.AppLog))
 		return err == nil && strings.Contains(string(log), text)
 	})
 }
@@ -48,7 +33,7 @@ func (r rig) awaitLog(t *testing.T, text string) {
 // The image has the most layers possible, and no shell, C library or accounts.
 func TestImageFindsWhatContainersHave(t *testing.T) {
 	t.Parallel()
-	layer := makeLayer(t, "busybox f 755 0 0 cat /bin/busybox",
+	layer := vmtest.MakeLayer(t, "busybox f 755 0 0 cat /bin/busybox",
 		"etc d 755 0 0", "etc/resolv.conf s 777 0 0 /missing/resolv.conf", "etc/hosts s 777 0 0 hosts",
 		"run d 755 0 0", "run/db d 2775 70 71", "run/formation s 777 0 0 /etc", "sys f 644 0 0 true",
 		"tmp d 1777 0 0", "tmp/kept f 644 0 0 echo kept", "data d 700 70 71", "data/seed f 600 70 71 echo seed")
@@ -58,7 +43,7 @@ func TestImageFindsWhatContainersHave(t *testing.T) {
 	g.Env, g.Expose = []guestwire.EnvVar{{Key: "discovery.type", Value: "single"}}, []guestwire.Port{{Port: 443}, {Port: 80}}
 	g.Entrypoint = []string{"/bin/sh", "-c", `trap 'echo reloaded' HUP; trap 'kill -0 $! && echo "stopped before the worker" >/data/stop; exit' USR2
 		echo reopened >/dev/stderr; /busybox httpd -f -p $(hostname -i):80 & while :; do wait; done`}
-	r.vm.VolumeBytes, g.Volumes = MinDisk, []run.Volume{{Path: "/data", Bytes: MinDisk}}
+	r.vm.VolumeBytes, g.Volumes = vmspec.MinDisk, []run.Volume{{Path: "/data", Bytes: vmspec.MinDisk}}
 	r.vm.AwaitSecrets, r.vm.Secrets = true, []guestwire.Secret{{Name: "DB", Value: []byte("hunter2"), Env: true}}
 	m := r.manage(t)
 	m.sync(t, r.vm)

@@ -12,6 +12,9 @@ import (
 	"time"
 
 	"github.com/formthefog/formation/fogvm/copies"
+	"github.com/formthefog/formation/fogvm/vmhost/internal/keeperwire"
+	"github.com/formthefog/formation/fogvm/vmhost/internal/rundir"
+	"github.com/formthefog/formation/fogvm/vmhost/vmspec"
 	"github.com/formthefog/formation/internal/durable"
 	"github.com/formthefog/formation/internal/testing/testtier"
 	"github.com/formthefog/formation/internal/testing/testwait"
@@ -68,7 +71,7 @@ cat /run/out; head -n $n /data/rows | awk '$1 != NR { print "row", NR, "is", $1;
 		}
 		return sum
 	}
-	testwait.Until(t, 2*saveUsageInterval, "the keeper to save its reading", func() bool { return running() > 0 })
+	testwait.Until(t, 2*keeperwire.SaveUsageInterval, "the keeper to save its reading", func() bool { return running() > 0 })
 	began, before := time.Now(), running()
 	defer func() {
 		counted, took := running()-before, time.Since(began)
@@ -128,7 +131,7 @@ while True:
 
 // countDifferentPages must end before the target gives the move up. So it reads in pieces: with the race detector, a
 // buffer for a whole guest takes many seconds to allocate.
-func countDifferentPages(t *testing.T, dir, otherDir string, vm VM) (n int, err error) {
+func countDifferentPages(t *testing.T, dir, otherDir string, vm vmspec.VM) (n int, err error) {
 	first, firstErr := openGuestMemory(t, dir, vm)
 	second, err := openGuestMemory(t, otherDir, vm)
 	if err = errors.Join(firstErr, err); err != nil {
@@ -150,9 +153,9 @@ func countDifferentPages(t *testing.T, dir, otherDir string, vm VM) (n int, err 
 }
 
 // openGuestMemory opens a guest's memory in the QEMU of the one folder that matches pattern.
-func openGuestMemory(t *testing.T, pattern string, vm VM) (*io.SectionReader, error) {
-	var st Status
-	states, err := filepath.Glob(filepath.Join(pattern, stateFile))
+func openGuestMemory(t *testing.T, pattern string, vm vmspec.VM) (*io.SectionReader, error) {
+	var st vmspec.Status
+	states, err := filepath.Glob(filepath.Join(pattern, rundir.StateFile))
 	if err != nil || len(states) != 1 || durable.ReadJSON(states[0], &st) != nil {
 		return nil, fmt.Errorf("no single VM in %s: %v", pattern, err)
 	}

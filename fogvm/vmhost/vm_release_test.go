@@ -12,6 +12,8 @@ import (
 	"time"
 
 	"github.com/formthefog/formation/fogvm/guestwire"
+	"github.com/formthefog/formation/fogvm/vmhost/internal/rundir"
+	"github.com/formthefog/formation/fogvm/vmhost/vmspec"
 	"github.com/formthefog/formation/internal/boottime"
 	"github.com/formthefog/formation/internal/testing/testtier"
 	"github.com/formthefog/formation/internal/testing/testwait"
@@ -56,7 +58,7 @@ func TestReleaseCheckpointHasTheLastConfirmedWrite(t *testing.T) {
 			r.vm.Guest.Entrypoint, r.vm.Guest.Expose = []string{"python3", "-c", countingScript}, nil
 			r.vm.Guest.Health = readyAtOnce
 			confirmed := func() []string {
-				log, err := os.ReadFile(filepath.Join(r.cfg.Dir, "web-0", appLog))
+				log, err := os.ReadFile(filepath.Join(r.cfg.Dir, "web-0", rundir.AppLog))
 				if err != nil {
 					t.Error(err)
 				}
@@ -76,12 +78,12 @@ func TestReleaseCheckpointHasTheLastConfirmedWrite(t *testing.T) {
 			m := r.manage(t)
 			m.sync(t, r.vm)
 			if fenced {
-				m.await(t, r, "web-0", "held", func(s Status) bool { return s.Fenced && s.ShimPID != 0 })
+				m.await(t, r, "web-0", "held", func(s vmspec.Status) bool { return s.Fenced && s.ShimPID != 0 })
 				if err := m.RunUntil(t.Context(), "web-0", boottime.Now()+time.Hour); err != nil {
 					t.Fatal(err)
 				}
 			}
-			m.await(t, r, "web-0", "ready", func(s Status) bool { return ready(s) && s.HasVolumes })
+			m.await(t, r, "web-0", "ready", func(s vmspec.Status) bool { return ready(s) && s.HasVolumes })
 			testwait.Until(t, time.Minute, "some numbers", func() bool { return len(confirmed()) > 20 })
 			if fenced {
 				if err := m.Pause(t.Context(), "web-0"); err != nil {
@@ -93,7 +95,7 @@ func TestReleaseCheckpointHasTheLastConfirmedWrite(t *testing.T) {
 			second.Guest.Entrypoint = []string{"sleep", "infinity"}
 			began := time.Now()
 			m.sync(t, second)
-			m.await(t, r, "web-0", "the release", func(s Status) bool { return ready(s) && s.Restart == second.Restart })
+			m.await(t, r, "web-0", "the release", func(s vmspec.Status) bool { return ready(s) && s.Restart == second.Restart })
 			t.Logf("the release took %v", time.Since(began))
 			if len(last) == 0 {
 				t.Fatal("the old program confirmed no writes")
@@ -112,7 +114,7 @@ func TestReleaseCheckpointHasTheLastConfirmedWrite(t *testing.T) {
 			}
 			second.Restart++
 			m.sync(t, second)
-			m.await(t, r, "web-0", "back", func(s Status) bool { return ready(s) && s.Restart == second.Restart })
+			m.await(t, r, "web-0", "back", func(s vmspec.Status) bool { return ready(s) && s.Restart == second.Restart })
 			out, code := m.exec(t, "web-0", guestwire.ExecRequest{Argv: []string{"cat", "/data/n"}})
 			if got, err := strconv.Atoi(strings.TrimSpace(out)); code != 0 || err != nil || got < want || !fenced && got < 1000 {
 				t.Errorf("the old program confirmed write %d, and the checkpoint contains %q", want, out)

@@ -9,8 +9,9 @@ import (
 	"testing"
 
 	"github.com/formthefog/formation/fogvm/guestwire"
+	"github.com/formthefog/formation/fogvm/vmhost/internal/rundir"
 	"github.com/formthefog/formation/fogvm/vmhost/internal/templates"
-	"github.com/formthefog/formation/fogvm/vmhost/internal/vmspec"
+	"github.com/formthefog/formation/fogvm/vmhost/vmspec"
 	"github.com/formthefog/formation/internal/testing/testtier"
 )
 
@@ -30,13 +31,13 @@ func quickRig(t testing.TB) rig {
 var sharedTemplates sync.Map // by the key of the recipe: func() (*template, error)
 
 // lendTemplate gives a Manager that does not run yet the shared template for vm, and no other.
-func lendTemplate(t testing.TB, m *Manager, vm VM) {
+func lendTemplate(t testing.TB, m *Manager, vm vmspec.VM) {
 	t.Helper()
 	q := m.hyp.(*qemuHypervisor)
 	accel, _ := q.accelerator()
 	recipes, err := q.templateRecipes(vm, accel)
 	must(t, err)
-	base := recipes[slices.IndexFunc(recipes, func(r templates.Recipe) bool { return r.Of == BaseTemplate })]
+	base := recipes[slices.IndexFunc(recipes, func(r templates.Recipe) bool { return r.Of == vmspec.BaseTemplate })]
 	get, _ := sharedTemplates.LoadOrStore(base.Key, sync.OnceValues(func() (*templates.Template, error) { return q.MakeTemplate(t.Context(), base) }))
 	shared, err := get.(func() (*templates.Template, error))()
 	must(t, err)
@@ -54,11 +55,11 @@ func (noNewTemplates) MakeTemplate(context.Context, templates.Recipe) (*template
 
 // killVMs ends the VMs that a test has left in dir, which would slow the next tests down.
 func killVMs(t testing.TB, dir string) {
-	locks, err := filepath.Glob(filepath.Join(dir, "*", lockFile))
+	locks, err := filepath.Glob(filepath.Join(dir, "*", rundir.LockFile))
 	must(t, err)
 	q := &qemuHypervisor{log: testLogger(t)}
 	for _, lock := range locks {
-		if run := filepath.Dir(lock); !isShimGone(run) {
+		if run := filepath.Dir(lock); !rundir.IsShimGone(run) {
 			must(t, q.newHandle(run, vmspec.Spec{}).stop(context.Background(), true))
 		}
 	}

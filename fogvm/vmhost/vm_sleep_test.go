@@ -16,6 +16,7 @@ import (
 	"github.com/formthefog/formation/fogvm/copies"
 	"github.com/formthefog/formation/fogvm/guestwire"
 	"github.com/formthefog/formation/fogvm/vmhost/internal/sleep"
+	"github.com/formthefog/formation/fogvm/vmhost/vmspec"
 	"github.com/formthefog/formation/internal/testing/testtier"
 	"github.com/formthefog/formation/internal/testing/testwait"
 	"github.com/formthefog/formation/store/run"
@@ -69,15 +70,17 @@ func (s *sleeper) setRule(rule sleep.Rule) {
 	s.sync(s.t, s.r.vm)
 }
 
-func (s *sleeper) until(what string, is func(Status) bool) Status {
+func (s *sleeper) until(what string, is func(vmspec.Status) bool) vmspec.Status {
 	s.t.Helper()
 	return s.await(s.t, s.r, "web-0", what, is)
 }
 
-func (s *sleeper) awaitSleep() Status {
+func (s *sleeper) awaitSleep() vmspec.Status {
 	s.t.Helper()
 	before := s.List()[0]
-	st := s.until("asleep", func(st Status) bool { return st.Asleep && st.PID == 0 || st.SleepProblems > before.SleepProblems })
+	st := s.until("asleep", func(st vmspec.Status) bool {
+		return st.Asleep && st.PID == 0 || st.SleepProblems > before.SleepProblems
+	})
 	if !st.Asleep || !st.Ready {
 		s.t.Fatalf("it does not sleep in order: %+v", st)
 	}
@@ -135,7 +138,7 @@ func TestAGuestSleepsUntilItIsAsked(t *testing.T) {
 		}
 	}
 	s.setRule(sleep.Rule{After: time.Second})
-	s.until("resumed", func(st Status) bool { return st.WokenBy == "its owner" })
+	s.until("resumed", func(st vmspec.Status) bool { return st.WokenBy == "its owner" })
 	s.awaitSleep()
 	if os.Getuid() == 0 { // only root may look at a shim
 		s.checkNoSecretIn(s.findImage())
@@ -157,7 +160,7 @@ func TestAGuestSleepsUntilItIsAsked(t *testing.T) {
 	must(t, s.RequestRestore("web-0", "unchanged"))
 	s.r.vm.Restart++
 	s.sync(t, s.r.vm)
-	s.until("restored", func(st Status) bool { return ready(st) && st.Restart == s.r.vm.Restart })
+	s.until("restored", func(st vmspec.Status) bool { return ready(st) && st.Restart == s.r.vm.Restart })
 	if got := s.shell(t, "cat /data/tickets /data/note"); got != ".unflushed" {
 		t.Errorf("the checkpoint from its sleep has %q", got)
 	}
@@ -170,21 +173,21 @@ func TestASleeperLosesNoFile(t *testing.T) {
 		t.Skip("make test-all runs this test as root")
 	}
 	s := startSleeper(t, qemuRig(t), sleep.Rule{After: time.Second})
-	whileSaving := func() Status {
+	whileSaving := func() vmspec.Status {
 		testwait.Until(t, s.r.patience, "the save to begin", func() bool {
 			info, err := os.Stat(s.findImage())
 			return err == nil && info.Size() > 0
 		})
 		return s.List()[0]
 	}
-	whileWaking := func() Status {
+	whileWaking := func() vmspec.Status {
 		s.awaitSleep()
 		go func() {
 			if c, err := s.Dial(t.Context(), "web-0", 8080); err == nil {
 				c.Close()
 			}
 		}()
-		return s.until("waking", func(st Status) bool { return st.PID != 0 })
+		return s.until("waking", func(st vmspec.Status) bool { return st.PID != 0 })
 	}
 	for name, fault := range map[string]func(){
 		"QEMU dies in the save":     func() { kill(t, whileSaving().PID) },
@@ -199,7 +202,7 @@ func TestASleeperLosesNoFile(t *testing.T) {
 		s.shell(t, "echo "+name+" >/data/note")
 		before := s.List()[0].StartedAt
 		fault()
-		s.until("a boot after: "+name, func(st Status) bool { return ready(st) && st.StartedAt.After(before) })
+		s.until("a boot after: "+name, func(st vmspec.Status) bool { return ready(st) && st.StartedAt.After(before) })
 		if got := s.shell(t, "cat /data/note"); got != name {
 			t.Errorf("%s, and its unflushed note is %q", name, got)
 		}
@@ -228,7 +231,7 @@ func TestTwoHundredSleepsFailNoRequest(t *testing.T) {
 		if rand.N(3) == 0 {
 			time.Sleep(sleep.LeastIdle + rand.N(2*time.Second))
 		} else {
-			s.until("asleep", func(st Status) bool { return st.Asleep || st.SleepProblems > 0 })
+			s.until("asleep", func(st vmspec.Status) bool { return st.Asleep || st.SleepProblems > 0 })
 		}
 		s.takeTicket()
 	}

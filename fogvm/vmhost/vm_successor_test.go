@@ -7,6 +7,8 @@ import (
 	"testing"
 
 	"github.com/formthefog/formation/fogvm/guestwire"
+	"github.com/formthefog/formation/fogvm/vmhost/internal/rundir"
+	"github.com/formthefog/formation/fogvm/vmhost/vmspec"
 	"github.com/formthefog/formation/store/run"
 )
 
@@ -38,7 +40,7 @@ func TestAgentDiesBesideSystemd(t *testing.T) {
 	m.sync(t, r.vm)
 	first := m.await(t, r, "web-0", "ready", ready)
 	logged := func(text string) int {
-		log, err := os.ReadFile(filepath.Join(r.cfg.Dir, "web-0", appLog))
+		log, err := os.ReadFile(filepath.Join(r.cfg.Dir, "web-0", rundir.AppLog))
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -57,9 +59,9 @@ func TestAgentDiesBesideSystemd(t *testing.T) {
 			t.Fatal(err)
 		}
 		defer conn.Close()
-		m.await(t, r, "web-0", "served by a new agent", func(Status) bool { return logged("agent died") > deaths })
+		m.await(t, r, "web-0", "served by a new agent", func(vmspec.Status) bool { return logged("agent died") > deaths })
 		ticks := logged("tick")
-		m.await(t, r, "web-0", "logging again", func(Status) bool { return logged("tick") > ticks+2 })
+		m.await(t, r, "web-0", "logging again", func(vmspec.Status) bool { return logged("tick") > ticks+2 })
 		if after := m.shell(t, identity); after != before {
 			t.Fatalf("the process or boot ID changed from %q to %q", before, after)
 		}
@@ -71,18 +73,18 @@ func TestAgentDiesBesideSystemd(t *testing.T) {
 	if got := m.shell(t, "systemctl is-system-running; pid=$(cat /run/app.pid); rm /run/app.pid; kill -9 $pid"); got != "running" {
 		t.Errorf("systemd says %q", got)
 	}
-	m.await(t, r, "web-0", "running its entrypoint again", func(s Status) bool {
+	m.await(t, r, "web-0", "running its entrypoint again", func(s vmspec.Status) bool {
 		return s.Restarts == 1 && m.shell(t, "cat /run/app.pid 2>/dev/null || true") != ""
 	})
 	killAgent()
 	r.vm.Run = false
 	m.sync(t, r.vm)
-	m.await(t, r, "web-0", "stopped", func(s Status) bool { return s.Phase == Stopped })
-	shim, err := os.ReadFile(filepath.Join(r.cfg.Dir, "web-0", shimLog))
+	m.await(t, r, "web-0", "stopped", func(s vmspec.Status) bool { return s.Phase == vmspec.Stopped })
+	shim, err := os.ReadFile(filepath.Join(r.cfg.Dir, "web-0", rundir.ShimLog))
 	if err != nil || logged("asked to end") != 1 || strings.Contains(string(shim), "power button") {
 		t.Errorf("the VM did not shut down cleanly (%v):\n%s", err, shim)
 	}
-	if console, err := os.ReadFile(filepath.Join(r.cfg.Dir, "web-0", consoleLog)); err != nil || strings.Contains(string(console), "will be replayed") {
+	if console, err := os.ReadFile(filepath.Join(r.cfg.Dir, "web-0", rundir.ConsoleLog)); err != nil || strings.Contains(string(console), "will be replayed") {
 		t.Errorf("the guest did not unmount its disks (%v):\n%s", err, console)
 	}
 }

@@ -21,7 +21,9 @@ import (
 
 	"github.com/formthefog/formation/fogvm/guestwire"
 	"github.com/formthefog/formation/fogvm/vmhost/internal/cgroup"
+	"github.com/formthefog/formation/fogvm/vmhost/internal/rundir"
 	"github.com/formthefog/formation/fogvm/vmhost/internal/shimwire"
+	"github.com/formthefog/formation/fogvm/vmhost/vmspec"
 	"github.com/formthefog/formation/internal/testing/testtier"
 	"github.com/formthefog/formation/internal/testing/testwait"
 )
@@ -166,7 +168,7 @@ s = socket.socket(); s.settimeout(30); print(s.connect_ex(("192.168.127.1", 3002
 		})
 	})
 	t.Run("secrets are in no file on the host", func(t *testing.T) {
-		for _, name := range []string{specFile, stateFile, shimLog, consoleLog, appLog} {
+		for _, name := range []string{rundir.SpecFile, rundir.StateFile, rundir.ShimLog, rundir.ConsoleLog, rundir.AppLog} {
 			b, err := os.ReadFile(filepath.Join(r.cfg.Dir, "web-0", name))
 			if err != nil {
 				t.Fatal(err)
@@ -197,7 +199,7 @@ s = socket.socket(); s.settimeout(30); print(s.connect_ex(("192.168.127.1", 3002
 		} {
 			before, _ := m.status("web-0")
 			go m.Exec(context.Background(), "web-0", guestwire.ExecRequest{Argv: []string{"sh", "-c", how}}, discardConn(t))
-			after := m.await(t, r, "web-0", "ready after "+how, func(s Status) bool { return ready(s) && s.PID != before.PID })
+			after := m.await(t, r, "web-0", "ready after "+how, func(s vmspec.Status) bool { return ready(s) && s.PID != before.PID })
 			if after.ShimPID != before.ShimPID {
 				t.Error("the shim's PID changed during the reboot")
 			}
@@ -213,7 +215,7 @@ s = socket.socket(); s.settimeout(30); print(s.connect_ex(("192.168.127.1", 3002
 }
 
 // checkMemoryIsNotMerged fails if QEMU lets the host merge any of its pages with those of others.
-func checkMemoryIsNotMerged(t *testing.T, s Status) {
+func checkMemoryIsNotMerged(t *testing.T, s vmspec.Status) {
 	t.Helper()
 	smaps, err := os.ReadFile(fmt.Sprintf("/proc/%d/smaps", s.PID))
 	must(t, err)
@@ -275,22 +277,22 @@ func TestKill9(t *testing.T) {
 	t.Run("keeper killed: the shim and QEMU die too and the VM restarts", func(t *testing.T) {
 		kill(t, parentPID(first.ShimPID))
 		testwait.Until(t, 10*time.Second, "both gone", func() bool { return gone(first.PID) && gone(first.ShimPID) })
-		first = m.await(t, r, "web-0", "ready again", func(s Status) bool { return ready(s) && s.PID != first.PID })
+		first = m.await(t, r, "web-0", "ready again", func(s vmspec.Status) bool { return ready(s) && s.PID != first.PID })
 	})
 	t.Run("shim killed: QEMU dies too and the VM restarts", func(t *testing.T) {
 		kill(t, first.ShimPID)
 		testwait.Until(t, 10*time.Second, "QEMU gone", func() bool { return gone(first.PID) })
-		m.await(t, r, "web-0", "seen as failed or relaunched", func(s Status) bool { return s.PID != first.PID })
-		m.await(t, r, "web-0", "ready again", func(s Status) bool { return ready(s) && s.PID != first.PID })
+		m.await(t, r, "web-0", "seen as failed or relaunched", func(s vmspec.Status) bool { return s.PID != first.PID })
+		m.await(t, r, "web-0", "ready again", func(s vmspec.Status) bool { return ready(s) && s.PID != first.PID })
 	})
 	t.Run("QEMU killed: the reason is shown and the VM restarts", func(t *testing.T) {
 		before, _ := m.status("web-0")
 		kill(t, before.PID)
-		s := m.await(t, r, "web-0", "failed", func(s Status) bool { return s.Phase == Failed })
+		s := m.await(t, r, "web-0", "failed", func(s vmspec.Status) bool { return s.Phase == vmspec.Failed })
 		if !strings.Contains(s.Reason, "SIGKILL") {
 			t.Errorf("reason %q", s.Reason)
 		}
-		m.await(t, r, "web-0", "ready again", func(s Status) bool { return ready(s) && s.PID != before.PID })
+		m.await(t, r, "web-0", "ready again", func(s vmspec.Status) bool { return ready(s) && s.PID != before.PID })
 	})
 	t.Run("all killed: a new Manager starts the VM from its disk", func(t *testing.T) {
 		before, _ := m.status("web-0")
@@ -299,7 +301,7 @@ func TestKill9(t *testing.T) {
 		kill(t, before.PID)
 		testwait.Until(t, 10*time.Second, "both gone", func() bool { return gone(before.PID) && gone(before.ShimPID) })
 		again := r.manage(t)
-		if s, _ := again.status("web-0"); s.Phase != Stopped || s.PID != 0 {
+		if s, _ := again.status("web-0"); s.Phase != vmspec.Stopped || s.PID != 0 {
 			t.Errorf("stale status: %+v", s)
 		}
 		if _, err := os.Stat(filepath.Join(r.cfg.Dir, "web-0", shimwire.Socket)); !os.IsNotExist(err) {
@@ -335,14 +337,14 @@ func TestFailureReasonsOfRealGuests(t *testing.T) {
 	t.Parallel()
 	r := qemuRig(t)
 	m := r.manage(t)
-	broken := func(id string, change func(*VM)) VM {
+	broken := func(id string, change func(*vmspec.VM)) vmspec.VM {
 		vm := r.vm
 		vm.ID, vm.VCPU, vm.MemoryBytes, vm.Guest.Expose = id, 1, 256<<20, nil
 		change(&vm)
 		return vm
 	}
-	runs := func(policy string, port int, argv ...string) func(*VM) {
-		return func(v *VM) {
+	runs := func(policy string, port int, argv ...string) func(*vmspec.VM) {
+		return func(v *vmspec.VM) {
 			v.Guest.Restart, v.Guest.Entrypoint = policy, argv
 			if port != 0 {
 				v.Guest.Expose = []guestwire.Port{{Port: port}}
@@ -350,17 +352,17 @@ func TestFailureReasonsOfRealGuests(t *testing.T) {
 		}
 	}
 	cases := []struct {
-		vm    VM
-		phase Phase
+		vm    vmspec.VM
+		phase vmspec.Phase
 		want  string // a pattern
 	}{
-		{broken("never-0", runs(guestwire.RestartNever, 0, "sh", "-c", "echo no such table >&2; exit 2")), Failed, "^entrypoint exited with code 2: no such table$"},
-		{broken("loop-0", runs("", 0, "/no/such/program")), Unhealthy, "^entrypoint could not start: /no/such/program does not exist; "},
-		{broken("kernel-0", func(v *VM) { v.Lowers = []string{r.vm.Kernel} }), Failed, `\(squashfs\) on /layers/00: invalid argument`},
+		{broken("never-0", runs(guestwire.RestartNever, 0, "sh", "-c", "echo no such table >&2; exit 2")), vmspec.Failed, "^entrypoint exited with code 2: no such table$"},
+		{broken("loop-0", runs("", 0, "/no/such/program")), vmspec.Unhealthy, "^entrypoint could not start: /no/such/program does not exist; "},
+		{broken("kernel-0", func(v *vmspec.VM) { v.Lowers = []string{r.vm.Kernel} }), vmspec.Failed, `\(squashfs\) on /layers/00: invalid argument`},
 		// With a port, the VM cannot become ready while a slow guest is still running out of memory.
-		{broken("memory-0", runs(guestwire.RestartNever, 8080, "sh", "-c", "tail /dev/zero; exit 1")), Failed, "^out of memory: tail used [0-9]+ MiB of 256 MiB; raise MEM$"},
-		{broken("loopback-0", runs("", 8080, "python3", "-m", "http.server", "--bind", "127.0.0.1", "8080")), Unhealthy, "^port 8080 is open on 127.0.0.1 only, .* 0.0.0.0$"},
-		{broken("ssh-0", runs(guestwire.RestartNever, 22, "python3", "-c", "import socket, time; time.sleep(5); socket.create_server(('', 22))")), Failed, "^port 22 is used by the VM's SSH server; "},
+		{broken("memory-0", runs(guestwire.RestartNever, 8080, "sh", "-c", "tail /dev/zero; exit 1")), vmspec.Failed, "^out of memory: tail used [0-9]+ MiB of 256 MiB; raise MEM$"},
+		{broken("loopback-0", runs("", 8080, "python3", "-m", "http.server", "--bind", "127.0.0.1", "8080")), vmspec.Unhealthy, "^port 8080 is open on 127.0.0.1 only, .* 0.0.0.0$"},
+		{broken("ssh-0", runs(guestwire.RestartNever, 22, "python3", "-c", "import socket, time; time.sleep(5); socket.create_server(('', 22))")), vmspec.Failed, "^port 22 is used by the VM's SSH server; "},
 	}
 	if !testtier.All() { // one that fails, and one that the kernel kills
 		cases = append(cases[:1], cases[3])
@@ -368,14 +370,14 @@ func TestFailureReasonsOfRealGuests(t *testing.T) {
 	for len(cases) > 0 { // two at a time, because an emulating host has few CPUs
 		now := cases[:min(2, len(cases))]
 		cases = cases[len(now):]
-		var vms []VM
+		var vms []vmspec.VM
 		for _, c := range now {
 			vms = append(vms, c.vm)
 		}
 		m.sync(t, vms...)
 		for _, c := range now {
 			want := regexp.MustCompile(c.want)
-			m.await(t, r, c.vm.ID, string(c.phase)+": "+c.want, func(s Status) bool {
+			m.await(t, r, c.vm.ID, string(c.phase)+": "+c.want, func(s vmspec.Status) bool {
 				if s.Ready {
 					t.Fatalf("%s is ready: %+v", c.vm.ID, s)
 				}

@@ -8,6 +8,8 @@ import (
 	"testing"
 	"time"
 
+	"github.com/formthefog/formation/fogvm/vmhost/internal/rundir"
+	"github.com/formthefog/formation/fogvm/vmhost/vmspec"
 	"github.com/formthefog/formation/internal/testing/testwait"
 	"github.com/formthefog/formation/store/run"
 )
@@ -25,9 +27,9 @@ const (
 // volumeRig returns a rig with a volume, and the path of its disk.
 func volumeRig(t *testing.T) (rig, string) {
 	r := small(t)
-	r.vm.OwnerKey, r.vm.VolumeBytes = "olga", MinDisk
-	r.vm.Guest.Volumes = []run.Volume{{Path: "/data", Bytes: MinDisk}}
-	return r, filepath.Join(r.cfg.Dir, volumesDir, "web-0", diskFile)
+	r.vm.OwnerKey, r.vm.VolumeBytes = "olga", vmspec.MinDisk
+	r.vm.Guest.Volumes = []run.Volume{{Path: "/data", Bytes: vmspec.MinDisk}}
+	return r, filepath.Join(r.cfg.Dir, volumesDir, "web-0", rundir.DiskFile)
 }
 
 // Volumes survive a new disk, the replica leaving and returning, and a pack without volumes. They
@@ -35,18 +37,18 @@ func volumeRig(t *testing.T) (rig, string) {
 func TestVolumesOutliveDisks(t *testing.T) {
 	r, file := volumeRig(t)
 	m := r.manage(t)
-	up := func(what string, change func(vm *VM)) {
+	up := func(what string, change func(vm *vmspec.VM)) {
 		t.Helper()
 		change(&r.vm)
 		r.vm.Restart++
 		m.sync(t, r.vm)
-		m.await(t, r, "web-0", "ready "+what, func(s Status) bool { return ready(s) && s.Restart == r.vm.Restart && s.HasVolumes })
+		m.await(t, r, "web-0", "ready "+what, func(s vmspec.Status) bool { return ready(s) && s.Restart == r.vm.Restart && s.HasVolumes })
 		if got, err := readStart(file); err != nil || string(got[:8]) != "precious" {
 			t.Fatalf("%s: the volumes contain %q, want their old data: %v", what, got[:min(len(got), 8)], err)
 		}
 	}
 	m.sync(t, r.vm)
-	m.await(t, r, "web-0", "ready", func(s Status) bool { return ready(s) && s.HasVolumes })
+	m.await(t, r, "web-0", "ready", func(s vmspec.Status) bool { return ready(s) && s.HasVolumes })
 	f, err := os.OpenFile(file, os.O_WRONLY, 0)
 	if err != nil {
 		t.Fatal(err)
@@ -54,19 +56,19 @@ func TestVolumesOutliveDisks(t *testing.T) {
 	if _, err := f.WriteString("precious"); err != nil || f.Close() != nil {
 		t.Fatal(err)
 	}
-	up("with another disk", func(vm *VM) { vm.Incarnation = "second" })
+	up("with another disk", func(vm *vmspec.VM) { vm.Incarnation = "second" })
 	volumes := r.vm.Guest.Volumes
-	up("without volumes", func(vm *VM) { vm.VolumeBytes, vm.Guest.Volumes = 0, nil })
-	for _, size := range []uint64{2 * MinDisk, MinDisk} {
-		up("with another size", func(vm *VM) { vm.VolumeBytes, vm.Guest.Volumes = size, volumes })
-		if info, err := os.Stat(file); err != nil || info.Size() != 2*MinDisk {
+	up("without volumes", func(vm *vmspec.VM) { vm.VolumeBytes, vm.Guest.Volumes = 0, nil })
+	for _, size := range []uint64{2 * vmspec.MinDisk, vmspec.MinDisk} {
+		up("with another size", func(vm *vmspec.VM) { vm.VolumeBytes, vm.Guest.Volumes = size, volumes })
+		if info, err := os.Stat(file); err != nil || info.Size() != 2*vmspec.MinDisk {
 			t.Errorf("wish for %d: %v, %v", size, info, err)
 		}
 	}
 	m.sync(t)
 	testwait.Until(t, r.patience, "unused volumes", func() bool {
 		v := m.UnusedVolumes()
-		return len(m.List()) == 0 && len(v) == 1 && v[0].VM == "web-0" && v[0].Owner == "olga" && v[0].Bytes == 2*MinDisk && !v[0].Since.IsZero() && v[0].Until.IsZero()
+		return len(m.List()) == 0 && len(v) == 1 && v[0].VM == "web-0" && v[0].Owner == "olga" && v[0].Bytes == 2*vmspec.MinDisk && !v[0].Since.IsZero() && v[0].Until.IsZero()
 	})
 	m.now.Store(func() time.Time { return time.Now().Add(100 * AsideRetention) })
 	m.free.Store(func() (uint64, error) { return 0, nil })
@@ -74,7 +76,7 @@ func TestVolumesOutliveDisks(t *testing.T) {
 		t.Errorf("tidying failed or deleted the volumes of an existing instance: %v", err)
 	}
 	m.now.Store(time.Now)
-	up("after its return", func(*VM) {})
+	up("after its return", func(*vmspec.VM) {})
 	if got := m.UnusedVolumes(); len(got) > 0 {
 		t.Errorf("volumes in use are listed as unused: %+v", got)
 	}
@@ -96,7 +98,7 @@ func TestVolumesOfADeletedInstanceExpireAfterAWeek(t *testing.T) {
 			r, file := volumeRig(t)
 			m := r.manage(t)
 			m.sync(t, r.vm)
-			m.await(t, r, "web-0", "ready", func(s Status) bool { return ready(s) && s.HasVolumes })
+			m.await(t, r, "web-0", "ready", func(s vmspec.Status) bool { return ready(s) && s.HasVolumes })
 			must(t, os.WriteFile(file, make([]byte, 8192), 0o600))
 			m.SetDeletedFunc(func(id, owner string) bool { return id == "web-0" && owner == "olga" })
 			m.sync(t)

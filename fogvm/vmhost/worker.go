@@ -13,8 +13,9 @@ import (
 
 	"github.com/formthefog/formation/fogvm/guestwire"
 	"github.com/formthefog/formation/fogvm/vmhost/internal/disks"
+	"github.com/formthefog/formation/fogvm/vmhost/internal/rundir"
 	"github.com/formthefog/formation/fogvm/vmhost/internal/sleep"
-	"github.com/formthefog/formation/fogvm/vmhost/internal/vmspec"
+	"github.com/formthefog/formation/fogvm/vmhost/vmspec"
 	"github.com/formthefog/formation/internal/codes"
 	"github.com/formthefog/formation/internal/durable"
 	"github.com/formthefog/formation/internal/fence"
@@ -58,14 +59,14 @@ type worker struct {
 	restoredFor string // the pack whose data a restore has put in place since the last start
 
 	mu           sync.Mutex
-	inst         runningVM  // nil: not running
-	conns        *openConns // of inst
-	incarnation  string     // of have
-	restart      uint64     // of have
-	status       Status     // except Size, HasData, Written, HasVolumes, KeptVolumeBytes, Restored, Pack and Settings
-	size         Size       // of have
-	pack         string     // of have
-	settings     uint64     // of have
+	inst         runningVM     // nil: not running
+	conns        *openConns    // of inst
+	incarnation  string        // of have
+	restart      uint64        // of have
+	status       vmspec.Status // except Size, HasData, Written, HasVolumes, KeptVolumeBytes, Restored, Pack and Settings
+	size         vmspec.Size   // of have
+	pack         string        // of have
+	settings     uint64        // of have
 	hasData      bool
 	written      codes.Written // see worker_written.go
 	isEphemeral  bool          // of have
@@ -73,16 +74,16 @@ type worker struct {
 	volumeBytes  uint64
 	restored     string
 	identity     identity
-	confidential *VM       // of have; nil unless that is confidential
-	cause        string    // the last failure; "" once the VM has run again
-	hasLog       bool      // false if have says that the VM uses the files of its disks directly
-	mayRun       bool      // a VM may run although inst is nil
-	usesDisks    bool      // see claimDisks
-	disksMoved   bool      // the service for copies has changed dir
-	deposed      bool      // KillVM has ended inst
-	starved      string    // why the host ends inst for lack of memory; "": it does not
-	frozen       runningVM // see worker_move.go; nil: none
-	expects      bool      // the memory of a VM is arriving
+	confidential *vmspec.VM // of have; nil unless that is confidential
+	cause        string     // the last failure; "" once the VM has run again
+	hasLog       bool       // false if have says that the VM uses the files of its disks directly
+	mayRun       bool       // a VM may run although inst is nil
+	usesDisks    bool       // see claimDisks
+	disksMoved   bool       // the service for copies has changed dir
+	deposed      bool       // KillVM has ended inst
+	starved      string     // why the host ends inst for lack of memory; "": it does not
+	frozen       runningVM  // see worker_move.go; nil: none
+	expects      bool       // the memory of a VM is arriving
 }
 
 // Reasons for setting a disk aside.
@@ -97,7 +98,7 @@ const steadyRun = time.Minute
 
 func newWorker(m *Manager, id string) *worker {
 	w := &worker{m: m, id: id, name: id, dir: filepath.Join(m.cfg.Dir, id), wake: make(chan struct{}, 1), unsure: true, jobs: make(chan func(context.Context)),
-		done: make(chan struct{}), status: Status{ID: id, Phase: Launching}}
+		done: make(chan struct{}), status: vmspec.Status{ID: id, Phase: vmspec.Launching}}
 	w.dismissed, w.dismiss = context.WithCancel(context.Background())
 	return w
 }
@@ -110,21 +111,21 @@ func (w *worker) loadStatus() {
 	ctx, cancel := context.WithTimeout(context.Background(), loadTimeout)
 	defer cancel()
 	err := w.inspectRunDir(ctx)
-	w.status = Status{ID: w.id, Phase: Stopped}
+	w.status = vmspec.Status{ID: w.id, Phase: vmspec.Stopped}
 	if w.have != nil {
 		w.status.Incarnation, w.status.Restart = w.have.VM.Incarnation, w.have.VM.Restart
 	}
 	if err != nil {
 		w.m.log.Error("cannot inspect the run directory", "instance", w.id, "err", err)
-		w.status.Phase, w.status.Reason = Launching, err.Error()
+		w.status.Phase, w.status.Reason = vmspec.Launching, err.Error()
 	}
 	if w.inst == nil {
 		if last := w.m.lastStatus(w.id, w.dir); last.Why.Code == codes.SwitchedOff {
-			w.status.setReason(last.Why.Code, last.Reason)
+			w.status.SetReason(last.Why.Code, last.Reason)
 		}
 		return
 	}
-	w.status.Phase = Launching
+	w.status.Phase = vmspec.Launching
 	if s, ok := <-w.inst.watch(ctx); ok {
 		w.status, w.written = s, s.Written
 	}
@@ -138,7 +139,7 @@ func (w *worker) inspectRunDir(ctx context.Context) error {
 		return nil
 	}
 	spec := new(vmspec.Spec)
-	readErr := durable.ReadJSON(filepath.Join(w.dir, specFile), spec)
+	readErr := durable.ReadJSON(filepath.Join(w.dir, rundir.SpecFile), spec)
 	switch {
 	case readErr == nil:
 		w.setDefinition(spec)
@@ -183,7 +184,7 @@ func (w *worker) currentVM() runningVM {
 	return w.inst
 }
 
-func (w *worker) currentStatus() Status {
+func (w *worker) currentStatus() vmspec.Status {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	s := w.status
@@ -191,8 +192,8 @@ func (w *worker) currentStatus() Status {
 	s.Written = w.writtenLocked()
 	s.IsWrittenAssumed = s.Written == codes.WrittenData && w.written == ""
 	s.KeptVolumeBytes, s.Restored, s.OwnerKey, s.Hostname = w.volumeBytes, w.restored, w.identity.owner, w.identity.hostname
-	if s.Phase == Launching && s.Reason == "" && w.cause != "" {
-		s.setReason(codes.VMRestarting, guestwire.ClipReason("it starts again after a failure: "+w.cause))
+	if s.Phase == vmspec.Launching && s.Reason == "" && w.cause != "" {
+		s.SetReason(codes.VMRestarting, guestwire.ClipReason("it starts again after a failure: "+w.cause))
 	}
 	s.Why = s.Why.Or(s.Reason)
 	return s
@@ -201,14 +202,14 @@ func (w *worker) currentStatus() Status {
 // identity is from a VM's last definition.
 type identity struct{ owner, hostname string }
 
-func sizeOf(vm VM) Size {
-	return Size{VCPU: vm.VCPU, MemoryBytes: vm.MemoryBytes, BorrowedBytes: vm.BorrowedBytes, DiskBytes: vm.DiskBytes, VolumeBytes: vm.VolumeBytes}
+func sizeOf(vm vmspec.VM) vmspec.Size {
+	return vmspec.Size{VCPU: vm.VCPU, MemoryBytes: vm.MemoryBytes, BorrowedBytes: vm.BorrowedBytes, DiskBytes: vm.DiskBytes, VolumeBytes: vm.VolumeBytes}
 }
 
 // setDefinition records the definition that dir is prepared for; nil: none.
 func (w *worker) setDefinition(spec *vmspec.Spec) {
 	w.have, w.saved = spec, savedParts{}
-	var size Size
+	var size vmspec.Size
 	var restart, settings uint64
 	pack, incarnation := "", ""
 	if spec != nil {
@@ -240,7 +241,7 @@ func (w *worker) setDefinition(spec *vmspec.Spec) {
 	}
 }
 
-func (w *worker) updateStatus(change func(*Status)) {
+func (w *worker) updateStatus(change func(*vmspec.Status)) {
 	w.mu.Lock()
 	before := w.status
 	change(&w.status)
@@ -252,10 +253,10 @@ func (w *worker) updateStatus(change func(*Status)) {
 }
 
 // resetStatus shows want in a phase without a VM. Only the count of launches stays.
-func (w *worker) resetStatus(want VM, phase Phase, code codes.Code, reason string) {
-	w.updateStatus(func(st *Status) {
-		*st = Status{ID: w.id, Phase: phase, Incarnation: want.Incarnation, Restart: want.Restart, Launches: st.Launches}
-		st.setReason(code, reason)
+func (w *worker) resetStatus(want vmspec.VM, phase vmspec.Phase, code codes.Code, reason string) {
+	w.updateStatus(func(st *vmspec.Status) {
+		*st = vmspec.Status{ID: w.id, Phase: phase, Incarnation: want.Incarnation, Restart: want.Restart, Launches: st.Launches}
+		st.SetReason(code, reason)
 	})
 }
 
@@ -324,7 +325,7 @@ func (w *worker) notePack(pack string) error {
 }
 
 func (w *worker) updateDefinition(change func(*vmspec.Spec)) error {
-	file, spec := filepath.Join(w.dir, specFile), new(vmspec.Spec)
+	file, spec := filepath.Join(w.dir, rundir.SpecFile), new(vmspec.Spec)
 	err := durable.ReadJSON(file, spec)
 	if err == nil {
 		change(spec)

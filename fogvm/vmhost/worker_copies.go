@@ -9,6 +9,7 @@ import (
 
 	"github.com/formthefog/formation/crdt/copyrules"
 	"github.com/formthefog/formation/fogvm/vmhost/internal/disks"
+	"github.com/formthefog/formation/fogvm/vmhost/vmspec"
 	"github.com/formthefog/formation/internal/codes"
 )
 
@@ -57,12 +58,12 @@ func (w *worker) showRefusal(r diskRefusal) time.Duration {
 
 func (w *worker) showAwaitsCopy(reason string) {
 	want, _, _ := w.m.desiredVM(w.id)
-	w.resetStatus(want, Launching, codes.AwaitsCopy, reason)
+	w.resetStatus(want, vmspec.Launching, codes.AwaitsCopy, reason)
 }
 
 // followCopies stops a VM that lacks a log, and gives parked disks a run directory again. Only then
 // does the worker know the disks' incarnation and their last restore.
-func (w *worker) followCopies(ctx context.Context, want VM) error {
+func (w *worker) followCopies(ctx context.Context, want vmspec.VM) error {
 	switch {
 	case w.isNext():
 	case w.currentVM() != nil:
@@ -84,7 +85,7 @@ func (w *worker) followCopies(ctx context.Context, want VM) error {
 	return nil
 }
 
-func (w *worker) stopAndBorrow(ctx context.Context, want VM) error {
+func (w *worker) stopAndBorrow(ctx context.Context, want vmspec.VM) error {
 	if err := w.stopVM(ctx); err != nil {
 		return err
 	}
@@ -93,7 +94,7 @@ func (w *worker) stopAndBorrow(ctx context.Context, want VM) error {
 
 // borrowDisks lets the worker change and start its disks until the end of its step. No VM may run.
 // The error is a diskRefusal or errDisksMoved.
-func (w *worker) borrowDisks(ctx context.Context, want VM) (err error) {
+func (w *worker) borrowDisks(ctx context.Context, want vmspec.VM) (err error) {
 	if w.loan.ready || w.isNext() {
 		return nil
 	}
@@ -181,7 +182,7 @@ func (w *worker) leaveNode(ctx context.Context) (hasLeft bool, err error) {
 		return false, err
 	}
 	if err = w.putDisksAway(ctx); err != nil { // the VM stays listed, as on a full disk
-		w.updateStatus(func(st *Status) { st.Phase, st.Ready = Stopped, false })
+		w.updateStatus(func(st *vmspec.Status) { st.Phase, st.Ready = vmspec.Stopped, false })
 	}
 	return err == nil, err
 }

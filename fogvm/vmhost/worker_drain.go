@@ -10,6 +10,7 @@ import (
 
 	"github.com/formthefog/formation/fogvm/vmhost/internal/guestnet"
 	"github.com/formthefog/formation/fogvm/vmhost/internal/shimwire"
+	"github.com/formthefog/formation/fogvm/vmhost/vmspec"
 	"github.com/formthefog/formation/internal/wakeup"
 )
 
@@ -94,7 +95,7 @@ func (w *worker) openStream(ctx context.Context, req shimwire.Request) (net.Conn
 // beginStop reports that the VM stops. Before a release, it lets running requests finish: many apps
 // exit at their stop signal without answering those.
 func (w *worker) beginStop(ctx context.Context) {
-	w.updateStatus(func(st *Status) { st.Phase, st.Ready = Stopping, false })
+	w.updateStatus(func(st *vmspec.Status) { st.Phase, st.Ready = vmspec.Stopping, false })
 	if limit := w.drainTime; limit > 0 {
 		w.drainTime = 0
 		w.conns.drain(ctx, limit)
@@ -112,7 +113,7 @@ func (m *Manager) CutStopShort(ctx context.Context, id string) (err error) {
 			continue
 		}
 		w.mu.Lock()
-		inst, stops := w.inst, w.status.Phase == Stopping
+		inst, stops := w.inst, w.status.Phase == vmspec.Stopping
 		w.mu.Unlock()
 		if inst != nil && stops {
 			err = errors.Join(err, inst.stop(ctx, true))

@@ -6,6 +6,8 @@ import (
 	"fmt"
 	"time"
 
+	"github.com/formthefog/formation/fogvm/vmhost/internal/movewire"
+	"github.com/formthefog/formation/fogvm/vmhost/vmspec"
 	"github.com/formthefog/formation/internal/codes"
 	"github.com/formthefog/formation/internal/wakeup"
 )
@@ -23,7 +25,7 @@ func (w *worker) runInLoop(ctx context.Context, job func(context.Context) error)
 		return <-result
 	case <-w.done:
 		return ErrNotRunning
-	case <-time.After(movePatience):
+	case <-time.After(movewire.Patience):
 		return errors.New("its VM is busy with another change")
 	case <-ctx.Done():
 		return ctx.Err()
@@ -48,7 +50,7 @@ func (w *worker) frozenVM() runningVM {
 func (w *worker) adoptRunningOrFrozen(ctx context.Context, inst runningVM) error {
 	isFrozen := false
 	if w.have != nil && w.have.Rule != nil {
-		if err := callMove(ctx, inst, moveState, nil, &isFrozen); err != nil {
+		if err := callMove(ctx, inst, movewire.StepState, nil, &isFrozen); err != nil {
 			return fmt.Errorf("ask whether the VM is frozen: %w", err)
 		}
 	}
@@ -87,7 +89,7 @@ func (w *worker) lockAndDropFrozenVM() error {
 }
 
 // followMove keeps the worker away from the disks during a move, and resumes a frozen VM.
-func (w *worker) followMove(ctx context.Context, want VM) error {
+func (w *worker) followMove(ctx context.Context, want vmspec.VM) error {
 	w.mu.Lock()
 	expects := w.expects
 	w.mu.Unlock()
@@ -106,7 +108,7 @@ func (w *worker) followMove(ctx context.Context, want VM) error {
 	if inst == nil || w.loan.rule == nil {
 		return w.lockAndDropFrozenVM()
 	}
-	if err := callMove(ctx, inst, moveThaw, thaw{Rule: *w.loan.rule}, nil); err != nil {
+	if err := callMove(ctx, inst, movewire.StepThaw, movewire.Thaw{Rule: *w.loan.rule}, nil); err != nil {
 		w.m.log.Warn("a frozen VM did not resume; booting it", "instance", w.id, "err", err)
 		return w.lockAndDropFrozenVM()
 	}

@@ -13,7 +13,7 @@ import (
 	"github.com/formthefog/formation/crdt/copyrules"
 	"github.com/formthefog/formation/fogvm/vmhost/internal/disks"
 	"github.com/formthefog/formation/fogvm/vmhost/internal/shimwire"
-	"github.com/formthefog/formation/fogvm/vmhost/internal/vmspec"
+	"github.com/formthefog/formation/fogvm/vmhost/vmspec"
 	"github.com/formthefog/formation/internal/codes"
 	"github.com/formthefog/formation/internal/durable"
 	"github.com/formthefog/formation/internal/wakeup"
@@ -39,14 +39,14 @@ const (
 )
 
 // desiredNext is desiredVM for the worker of a next VM.
-func (m *Manager) desiredNext(w *worker) (vm VM, listed, known bool) {
+func (m *Manager) desiredNext(w *worker) (vm vmspec.VM, listed, known bool) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	vm, listed = m.desired[w.id]
 	_, faulty := m.invalid[w.id]
 	switch {
 	case m.draining:
-		return VM{ID: w.id, Incarnation: w.currentStatus().Incarnation}, true, true
+		return vmspec.VM{ID: w.id, Incarnation: w.currentStatus().Incarnation}, true, true
 	case m.desired == nil || faulty && !listed:
 		return vm, false, false
 	case m.heirLocked(w.id) == w:
@@ -54,7 +54,7 @@ func (m *Manager) desiredNext(w *worker) (vm VM, listed, known bool) {
 	case vm.Run && vm.Next != nil:
 		return *vm.Next, true, true
 	}
-	return VM{}, false, true
+	return vmspec.VM{}, false, true
 }
 
 // heirLocked returns the worker of the next VM, if that VM has the disk that the replica should use
@@ -138,7 +138,7 @@ func (m *Manager) nextWorker(id string) *worker {
 }
 
 // nextStatusLocked returns the Status.Next of a VM. The caller holds m.mu.
-func (m *Manager) nextStatusLocked(id string) *Status {
+func (m *Manager) nextStatusLocked(id string) *vmspec.Status {
 	next := m.nextWorkers[id]
 	if next == nil {
 		return nil
@@ -149,7 +149,7 @@ func (m *Manager) nextStatusLocked(id string) *Status {
 }
 
 // inherit replaces the worker's VM by its heir.
-func (w *worker) inherit(ctx context.Context, heir *worker, want VM) error {
+func (w *worker) inherit(ctx context.Context, heir *worker, want vmspec.VM) error {
 	if w.drainTime = drainWithHeir; want.Copied || w.hasDiskNamed(want.Incarnation) {
 		w.drainTime = drainAlone
 	}
@@ -197,7 +197,7 @@ func (w *worker) inherit(ctx context.Context, heir *worker, want VM) error {
 		m.nextWorkers[w.id] = newNextWorker(m, w.id)
 		wakeup.Send(m.wake)
 	} else if w.currentVM() != nil {
-		w.updateStatus(func(st *Status) {
+		w.updateStatus(func(st *vmspec.Status) {
 			last.Launches += st.Launches
 			*st = last
 		})

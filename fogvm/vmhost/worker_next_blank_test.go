@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/formthefog/formation/fogvm/vmhost/internal/shimwire"
+	"github.com/formthefog/formation/fogvm/vmhost/vmspec"
 	"github.com/formthefog/formation/internal/codes"
 	"github.com/formthefog/formation/internal/testing/testwait"
 )
@@ -18,13 +19,13 @@ import (
 // These tests update a VM that has written nothing, beside itself and on a disk of the same name.
 
 // blankVM has no volumes.
-func blankVM(r rig, isCopied bool) VM {
+func blankVM(r rig, isCopied bool) vmspec.VM {
 	vm := r.vm
-	vm.Copied, vm.OwnerKey, vm.Pack, vm.DiskBytes, vm.Guest.Hostname = isCopied, "olga", "first", MinDisk, "web"
+	vm.Copied, vm.OwnerKey, vm.Pack, vm.DiskBytes, vm.Guest.Hostname = isCopied, "olga", "first", vmspec.MinDisk, "web"
 	return vm
 }
 
-func releaseOf(vm VM) VM {
+func releaseOf(vm vmspec.VM) vmspec.VM {
 	vm.Pack, vm.Lowers, vm.Restart = "second", []string{"other"}, vm.Restart+1
 	return vm
 }
@@ -57,18 +58,18 @@ func withAndWithoutCopies(t *testing.T, test func(t *testing.T, isCopied bool)) 
 }
 
 // startRelease returns the VM's release once that is ready beside it.
-func (n *copyNode) startRelease() (next VM, s Status) {
+func (n *copyNode) startRelease() (next vmspec.VM, s vmspec.Status) {
 	n.t.Helper()
 	both, next := n.r.vm, releaseOf(n.r.vm)
 	both.Next = &next
 	n.sync(n.t, both)
-	return next, n.await(n.t, n.r, both.ID, "two ready VMs", func(s Status) bool { return ready(s) && s.Next != nil && ready(*s.Next) })
+	return next, n.await(n.t, n.r, both.ID, "two ready VMs", func(s vmspec.Status) bool { return ready(s) && s.Next != nil && ready(*s.Next) })
 }
 
-func (n *copyNode) runAlone(vm VM) Status {
+func (n *copyNode) runAlone(vm vmspec.VM) vmspec.Status {
 	n.t.Helper()
 	n.sync(n.t, vm)
-	return n.await(n.t, n.r, vm.ID, "one ready VM", func(s Status) bool { return s.Next == nil && ready(s) && s.Restart == vm.Restart })
+	return n.await(n.t, n.r, vm.ID, "one ready VM", func(s vmspec.Status) bool { return s.Next == nil && ready(s) && s.Restart == vm.Restart })
 }
 
 // writeRoot writes data that the guest reports at once.
@@ -155,7 +156,7 @@ func TestFirstDataOfTheOldVMDropsTheHeir(t *testing.T) {
 	for name, write := range map[string]func(n *copyNode){
 		"reported": func(n *copyNode) {
 			n.writeRoot("web-0", "order")
-			n.await(n.t, n.r, "web-0", "known to have data", func(s Status) bool { return s.Written == codes.WrittenData })
+			n.await(n.t, n.r, "web-0", "known to have data", func(s vmspec.Status) bool { return s.Written == codes.WrittenData })
 		},
 		"found at its stop": func(n *copyNode) { n.r.write(n.t, "web-0", "order") },
 		"killed before its report": func(n *copyNode) {
@@ -192,7 +193,7 @@ func TestDiskOfADroppedNextVMNeverPassesForTheReplicas(t *testing.T) {
 			t.Run(name+", and the "+slow+" pack stops slowly", func(t *testing.T) {
 				t.Parallel()
 				n := newBlankNode(t, false, func(r *rig) {
-					r.cfg.Fake.Script = func(vm VM) FakeRun {
+					r.cfg.Fake.Script = func(vm vmspec.VM) FakeRun {
 						return map[string]FakeRun{slow: {StopAfter: 100 * time.Millisecond}}[vm.Pack]
 					}
 				})
@@ -227,7 +228,7 @@ func TestHeirOutlastsAWaitForTheCopy(t *testing.T) {
 // The plan would otherwise report a replica that is not ready, and the ingress would hold its requests.
 func TestHeirServesUntilTheSwitchIsComplete(t *testing.T) {
 	var n *copyNode
-	during := make(chan Status, 1)
+	during := make(chan vmspec.Status, 1)
 	n = newBlankNode(t, true, func(r *rig) {
 		r.cfg.Fake.fault = func(op, id string) error {
 			if op == shimwire.OpBeginLog {

@@ -10,17 +10,18 @@ import (
 	"time"
 
 	"github.com/formthefog/formation/fogvm/vmhost/internal/shimwire"
+	"github.com/formthefog/formation/fogvm/vmhost/vmspec"
 	"github.com/formthefog/formation/internal/testing/testwait"
 )
 
 // startBeside runs the rig's VM, and a next VM beside it. It returns the next VM.
-func startBeside(t *testing.T, r rig, m *managed) (next VM, s Status) {
+func startBeside(t *testing.T, r rig, m *managed) (next vmspec.VM, s vmspec.Status) {
 	m.sync(t, r.vm)
 	m.await(t, r, r.vm.ID, "ready", ready)
 	both, next := r.vm, r.vm
 	next.Incarnation, both.Next = "2", &next
 	m.sync(t, both)
-	return next, m.await(t, r, r.vm.ID, "two ready VMs", func(s Status) bool { return ready(s) && s.Next != nil && ready(*s.Next) })
+	return next, m.await(t, r, r.vm.ID, "two ready VMs", func(s vmspec.Status) bool { return ready(s) && s.Next != nil && ready(*s.Next) })
 }
 
 func echoes(c net.Conn) bool {
@@ -40,7 +41,7 @@ func TestNextVMGetsNewConnectionsWhileTheOldOneFinishesItsOwn(t *testing.T) {
 	must(t, err)
 
 	m.sync(t, next)
-	s := m.await(t, r, "web-0", "the old VM to drain", func(s Status) bool { return s.Phase == Stopping })
+	s := m.await(t, r, "web-0", "the old VM to drain", func(s vmspec.Status) bool { return s.Phase == vmspec.Stopping })
 	fresh, err := m.Dial(t.Context(), "web-0", 80)
 	must(t, err)
 	defer fresh.Close()
@@ -48,7 +49,7 @@ func TestNextVMGetsNewConnectionsWhileTheOldOneFinishesItsOwn(t *testing.T) {
 		t.Fatalf("want both connections to work, and the next VM to serve only now: %+v", s.Next)
 	}
 	must(t, old.Close())
-	s = m.await(t, r, "web-0", "one VM", func(s Status) bool { return s.Next == nil })
+	s = m.await(t, r, "web-0", "one VM", func(s vmspec.Status) bool { return s.Next == nil })
 	if !ready(s) || s.Incarnation != "2" || !s.StartedAt.Equal(before.Next.StartedAt) || !s.HasData {
 		t.Errorf("want the next VM, without a restart: %+v", s)
 	}
@@ -67,7 +68,7 @@ func TestVMThatMovesAwayFinishesItsConnections(t *testing.T) {
 	must(t, err)
 	defer open.Close()
 	m.sync(t)
-	m.await(t, r, r.vm.ID, "the VM to drain", func(s Status) bool { return s.Phase == Stopping })
+	m.await(t, r, r.vm.ID, "the VM to drain", func(s vmspec.Status) bool { return s.Phase == vmspec.Stopping })
 	for range 100 {
 		if !echoes(open) {
 			t.Fatal("the connection was cut")
@@ -83,7 +84,7 @@ func TestDiscardedNextVMLeavesTheOldOneAloneAndKeepsItsDisk(t *testing.T) {
 	fallback := r.vm
 	fallback.IsFallback = true
 	m.sync(t, fallback)
-	if s := m.await(t, r, "web-0", "one VM", func(s Status) bool { return s.Next == nil }); !ready(s) || !s.StartedAt.Equal(before.StartedAt) {
+	if s := m.await(t, r, "web-0", "one VM", func(s vmspec.Status) bool { return s.Next == nil }); !ready(s) || !s.StartedAt.Equal(before.StartedAt) {
 		t.Errorf("the old VM: %+v", s)
 	}
 	if aside := m.AsideDisks(); len(aside) != 1 || aside[0].VM != "web-0" || aside[0].Incarnation != next.Incarnation || aside[0].Why != WhyUndone {
@@ -111,7 +112,7 @@ func TestAnotherManagerFinishesTheSwitch(t *testing.T) {
 		}
 		m = r.manage(t)
 		m.sync(t, next)
-		if s := m.await(t, r, "web-0", "one VM", func(s Status) bool { return s.Next == nil && ready(s) }); !s.StartedAt.Equal(before.Next.StartedAt) {
+		if s := m.await(t, r, "web-0", "one VM", func(s vmspec.Status) bool { return s.Next == nil && ready(s) }); !s.StartedAt.Equal(before.Next.StartedAt) {
 			t.Errorf("want the next VM, without a restart: %+v", s)
 		}
 	}

@@ -5,13 +5,14 @@ import (
 	"fmt"
 	"slices"
 
+	"github.com/formthefog/formation/fogvm/vmhost/vmspec"
 	"github.com/formthefog/formation/internal/codes"
 )
 
 // restoreVolumes carries out want.Restore if its data is here, and stops the VM to do so. waits is
 // true if the VM has no data at all, and so must not start. A VM with data of its own keeps running
 // until the restore's data arrives, unless the restore is required.
-func (w *worker) restoreVolumes(ctx context.Context, want VM) (waits bool, err error) {
+func (w *worker) restoreVolumes(ctx context.Context, want vmspec.VM) (waits bool, err error) {
 	status := w.currentStatus()
 	if want.Restore == "" || want.Restore == status.Restored || w.isNext() {
 		return false, nil
@@ -28,7 +29,7 @@ func (w *worker) restoreVolumes(ctx context.Context, want VM) (waits bool, err e
 		}
 		hasData := !want.NeedsRestore && !want.RestoreIsRequired && (status.HasVolumes || want.VolumeBytes == 0 && status.HasData)
 		if waits = want.Run && !hasData && w.currentVM() == nil; waits {
-			w.resetStatus(want, Launching, codes.AwaitsData, "waits for its data")
+			w.resetStatus(want, vmspec.Launching, codes.AwaitsData, "waits for its data")
 		}
 		return waits, nil
 	}
@@ -46,7 +47,7 @@ func (w *worker) restoreVolumes(ctx context.Context, want VM) (waits bool, err e
 	}
 	w.restoredFor = want.Pack
 	w.resetBackoff()
-	w.resetStatus(want, Launching, "", "")
+	w.resetStatus(want, vmspec.Launching, "", "")
 	w.setDefinition(w.have) // reads what the volumes have now
 	w.recallWritten()
 	w.m.emitEvent(Event{ID: w.id, Kind: VolumesRestored})
@@ -54,7 +55,7 @@ func (w *worker) restoreVolumes(ctx context.Context, want VM) (waits bool, err e
 }
 
 // isCheckpointDue reports whether the next start of want has to restore a checkpoint.
-func (w *worker) isCheckpointDue(want VM) (bool, error) {
+func (w *worker) isCheckpointDue(want vmspec.VM) (bool, error) {
 	if want.Restore == "" || want.PrecedesRestore || w.isNext() {
 		return false, nil
 	}
@@ -62,7 +63,7 @@ func (w *worker) isCheckpointDue(want VM) (bool, error) {
 }
 
 // restoreCheckpoint is the first step of a start, so that a release and its data arrive together.
-func (w *worker) restoreCheckpoint(ctx context.Context, want VM) error {
+func (w *worker) restoreCheckpoint(ctx context.Context, want vmspec.VM) error {
 	if due, err := w.isCheckpointDue(want); err != nil || !due {
 		return err
 	}
@@ -76,7 +77,7 @@ func (w *worker) restoreCheckpoint(ctx context.Context, want VM) error {
 
 // takeRestoredDisk puts a restored disk in place that would otherwise wait for the VM's start among
 // the set-aside disks. Standbys get only the disk in the run directory.
-func (w *worker) takeRestoredDisk(ctx context.Context, want VM) error {
+func (w *worker) takeRestoredDisk(ctx context.Context, want vmspec.VM) error {
 	isRestored := func(d AsideDisk) bool { return d.VM == w.id && d.Incarnation == want.Incarnation }
 	if w.have != nil && w.have.VM.Incarnation == want.Incarnation || !slices.ContainsFunc(w.m.disks.AsideDisks(), isRestored) {
 		return nil

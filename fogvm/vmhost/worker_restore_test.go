@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/formthefog/formation/fogvm/guestwire"
+	"github.com/formthefog/formation/fogvm/vmhost/vmspec"
 	"github.com/formthefog/formation/internal/codes"
 )
 
@@ -15,9 +16,9 @@ func (h *tableHost) upload(restore string) error {
 }
 
 // step lets the worker of h.vm act once, and returns the VM's status. No guest becomes ready.
-func (h *tableHost) step() Status {
+func (h *tableHost) step() vmspec.Status {
 	h.t.Helper()
-	must(h.t, h.Sync(h.t.Context(), []VM{h.vm}))
+	must(h.t, h.Sync(h.t.Context(), []vmspec.VM{h.vm}))
 	_, _, err := h.workers[h.vm.ID].reconcileStep(h.t.Context())
 	must(h.t, err)
 	return h.workers[h.vm.ID].currentStatus()
@@ -76,7 +77,7 @@ func TestStoppedVMIsRestoredAndStaysStopped(t *testing.T) {
 	must(t, h.upload("r1"))
 	h.vm.Restore = "r1"
 	h.wantRestored("r1", 4)
-	if s := h.step(); s.Phase != Stopped || s.Launches != 1 {
+	if s := h.step(); s.Phase != vmspec.Stopped || s.Launches != 1 {
 		t.Errorf("the status is %+v, want stopped", s)
 	}
 }
@@ -105,7 +106,7 @@ func TestOnlyUploadsThatNoSpecNamesExpire(t *testing.T) {
 	h.boot(h.cfg.Dir)
 	wantUploads("before the node knows the spec", 2)
 	h.vm.Restore = "named"
-	must(t, h.Sync(t.Context(), []VM{h.vm}))
+	must(t, h.Sync(t.Context(), []vmspec.VM{h.vm}))
 	wantUploads("afterwards", 1)
 	h.wantRestored("named", 4)
 }

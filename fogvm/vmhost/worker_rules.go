@@ -11,11 +11,12 @@ import (
 
 	"github.com/formthefog/formation/fogvm/vmhost/internal/shimwire"
 	"github.com/formthefog/formation/fogvm/vmhost/internal/sleep"
+	"github.com/formthefog/formation/fogvm/vmhost/vmspec"
 	"github.com/formthefog/formation/internal/fence"
 )
 
 // syncRules gives a running VM its fence, and its rule for sleep.
-func (w *worker) syncRules(ctx context.Context, want VM) error {
+func (w *worker) syncRules(ctx context.Context, want vmspec.VM) error {
 	err := syncRule(ctx, w, &w.fence, want.Fence, shimwire.Request{Op: shimwire.OpFence, Fence: want.Fence})
 	if err != nil || !want.Run {
 		return err

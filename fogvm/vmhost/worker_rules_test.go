@@ -2,9 +2,7 @@ package vmhost
 
 import (
 	"errors"
-	"log/slog"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"github.com/formthefog/formation/fogvm/vmhost/internal/shimwire"
@@ -32,16 +30,4 @@ func TestAFenceRestartsOnlyAVMWhoseShimRefusesIt(t *testing.T) {
 			t.Errorf("if the shim answers %v: %d launches", answer, got)
 		}
 	}
-}
-
-func TestAShimEndsALifetimeWithoutFormd(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		s, began := &shim{log: slog.New(slog.DiscardHandler), stop: make(chan bool, 1)}, time.Now()
-		for _, lifetime := range []time.Duration{time.Minute, time.Hour} {
-			must(t, s.setFence(fence.Fence{Expires: began.Add(lifetime).Unix()}))
-		}
-		if isForced := <-s.stop; isForced || time.Since(began) != time.Hour+expiryGrace || !s.mesh.Isolated.Load() {
-			t.Errorf("the stop comes after %s; forced: %t", time.Since(began), isForced)
-		}
-	})
 }

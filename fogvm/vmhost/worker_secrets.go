@@ -8,6 +8,7 @@ import (
 
 	"github.com/formthefog/formation/fogvm/guestwire"
 	"github.com/formthefog/formation/fogvm/vmhost/internal/shimwire"
+	"github.com/formthefog/formation/fogvm/vmhost/vmspec"
 	"github.com/formthefog/formation/internal/fence"
 	"github.com/formthefog/formation/store/run"
 )
@@ -43,7 +44,7 @@ func changedSecrets(before, after []guestwire.Secret) string {
 }
 
 // syncSecrets sends secrets to the running guest, unless they are nil or it already has them.
-func (w *worker) syncSecrets(ctx context.Context, want VM) error {
+func (w *worker) syncSecrets(ctx context.Context, want vmspec.VM) error {
 	secrets := want.Secrets
 	if secrets == nil {
 		return nil
@@ -63,7 +64,7 @@ func (w *worker) syncSecrets(ctx context.Context, want VM) error {
 }
 
 // noteNeededSecrets keeps their names with the volumes, for a restore that finds no record of the instance.
-func (w *worker) noteNeededSecrets(want VM) error {
+func (w *worker) noteNeededSecrets(want vmspec.VM) error {
 	if want.VolumeBytes == 0 {
 		return nil
 	}

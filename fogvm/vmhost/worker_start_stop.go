@@ -10,16 +10,17 @@ import (
 	"time"
 
 	"github.com/formthefog/formation/fogvm/vmhost/internal/disks"
-	"github.com/formthefog/formation/fogvm/vmhost/internal/vmspec"
+	"github.com/formthefog/formation/fogvm/vmhost/internal/rundir"
+	"github.com/formthefog/formation/fogvm/vmhost/vmspec"
 	"github.com/formthefog/formation/internal/codes"
 	"github.com/formthefog/formation/internal/durable"
 )
 
 // startVM launches the VM, after inspectRunDir has found that it is not running.
-func (w *worker) startVM(ctx context.Context, want VM) error {
-	w.updateStatus(func(st *Status) {
+func (w *worker) startVM(ctx context.Context, want vmspec.VM) error {
+	w.updateStatus(func(st *vmspec.Status) {
 		accel, _ := w.m.hyp.accelerator()
-		*st = Status{ID: w.id, Phase: Launching, Incarnation: want.Incarnation, Restart: want.Restart,
+		*st = vmspec.Status{ID: w.id, Phase: vmspec.Launching, Incarnation: want.Incarnation, Restart: want.Restart,
 			Accel: accel, Launches: st.Launches + 1, StartedAt: time.Now()}
 	})
 	if err := w.restoreCheckpoint(ctx, want); err != nil {
@@ -40,7 +41,7 @@ func (w *worker) startVM(ctx context.Context, want VM) error {
 	}
 	durable.CrashPoint("about to start")
 	// A disk grows, and never shrinks.
-	if info, err := os.Stat(filepath.Join(w.dir, diskFile)); err == nil {
+	if info, err := os.Stat(filepath.Join(w.dir, rundir.DiskFile)); err == nil {
 		want.DiskBytes = max(want.DiskBytes, uint64(info.Size()))
 	}
 	if want.VolumeBytes > 0 {
@@ -58,7 +59,7 @@ func (w *worker) startVM(ctx context.Context, want VM) error {
 		}
 	}
 	w.recallWritten() // a restore may have replaced the disk
-	system, volumes := filepath.Join(w.dir, diskFile), filepath.Join(disks.VolumeDir(w.dir), diskFile)
+	system, volumes := filepath.Join(w.dir, rundir.DiskFile), filepath.Join(disks.VolumeDir(w.dir), rundir.DiskFile)
 	if w.loan.rule == nil { // the log of copies checks its disks itself
 		if err := cmp.Or(disks.CheckSize(system), disks.CheckSize(volumes)); err != nil {
 			return err
@@ -83,19 +84,19 @@ func (w *worker) startVM(ctx context.Context, want VM) error {
 	return nil
 }
 
-func startOf(vm VM, owner string) disks.Start {
+func startOf(vm vmspec.VM, owner string) disks.Start {
 	return disks.Start{ID: vm.ID, Owner: owner, Hostname: vm.Guest.Hostname, Pack: vm.Pack, Incarnation: vm.Incarnation, StartID: disks.StartID(vm.Incarnation, vm.Restart)}
 }
 
 // findDisk clears a run directory without a definition, and restores any set-aside disk.
-func (w *worker) findDisk(ctx context.Context, want VM) error {
+func (w *worker) findDisk(ctx context.Context, want vmspec.VM) error {
 	if err := w.clearRunDir(ctx, "its definition was lost"); err != nil {
 		return err
 	}
 	found, since, err := w.m.disks.BringBack(w.name, want.Incarnation)
 	back := new(vmspec.Spec)
 	if found {
-		err = durable.ReadJSON(filepath.Join(w.dir, specFile), back)
+		err = durable.ReadJSON(filepath.Join(w.dir, rundir.SpecFile), back)
 	}
 	if err != nil || !found {
 		w.unsure = err != nil // the disk may be back

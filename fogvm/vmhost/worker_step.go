@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/formthefog/formation/fogvm/vmhost/internal/disks"
+	"github.com/formthefog/formation/fogvm/vmhost/vmspec"
 	"github.com/formthefog/formation/internal/codes"
 )
 
@@ -85,7 +86,7 @@ func (w *worker) stepWithDisks(ctx context.Context) (gone bool, retry time.Durat
 		if err := w.stopVM(ctx); err != nil {
 			return false, w.m.cfg.Backoff, err
 		}
-		w.resetStatus(want, Stopped, "", "")
+		w.resetStatus(want, vmspec.Stopped, "", "")
 		w.resetBackoff()
 		return false, 0, nil
 	}
@@ -146,25 +147,25 @@ func (w *worker) stepWithDisks(ctx context.Context) (gone bool, retry time.Durat
 
 // showDamage makes the status speak for want, because a damaged definition names no release, and nobody would see its
 // failure. It reports the disks' data too, which keeps the replica on this node. hasFailed is false if the VM is off as wanted.
-func (w *worker) showDamage(want VM) (hasFailed bool) {
+func (w *worker) showDamage(want vmspec.VM) (hasFailed bool) {
 	data, volumes := diskHasData(w.dir), disks.HasData(disks.VolumeDir(w.dir))
 	w.mu.Lock()
 	w.hasData, w.hasVolumes, hasFailed = data, volumes, want.Run || w.mayRun
 	w.mu.Unlock()
 	if hasFailed {
-		w.updateStatus(func(st *Status) { st.Incarnation, st.Restart = want.Incarnation, want.Restart })
+		w.updateStatus(func(st *vmspec.Status) { st.Incarnation, st.Restart = want.Incarnation, want.Restart })
 	} else {
-		w.resetStatus(want, Stopped, "", "")
+		w.resetStatus(want, vmspec.Stopped, "", "")
 	}
 	return hasFailed
 }
 
 // makeWayForRelease stops the VM, and sets its disk aside.
-func (w *worker) makeWayForRelease(ctx context.Context, want VM) error {
+func (w *worker) makeWayForRelease(ctx context.Context, want vmspec.VM) error {
 	if w.currentVM() == nil { // a refusal must not repeat the checkpoint
 		// Each loan ends the streams to the standbys, so the check comes first. A loan that moves disks repeats the step.
 		if err := w.m.disks.CheckDiskIsHere(w.id, want.Incarnation); err != nil {
-			w.resetStatus(want, Failed, codes.LacksDisk, err.Error())
+			w.resetStatus(want, vmspec.Failed, codes.LacksDisk, err.Error())
 			return err
 		}
 		if err := w.borrowDisks(ctx, want); err != nil {

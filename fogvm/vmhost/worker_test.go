@@ -13,6 +13,10 @@ import (
 	"testing"
 	"time"
 
+	"github.com/formthefog/formation/fogvm/guestwire"
+	"github.com/formthefog/formation/fogvm/vmhost/internal/rundir"
+	"github.com/formthefog/formation/fogvm/vmhost/internal/shimwire"
+	"github.com/formthefog/formation/fogvm/vmhost/vmspec"
 	"github.com/formthefog/formation/internal/testing/testwait"
 )
 
@@ -38,7 +42,7 @@ func TestSlowShimIsNotRebooted(t *testing.T) {
 		m.end(t)
 		r.cfg.Fake.fault = failing("adopt", 3)
 		m = r.manage(t)
-		if s, ok := m.status("web-0"); !ok || s.Incarnation != r.vm.Incarnation || s.Phase == Stopped {
+		if s, ok := m.status("web-0"); !ok || s.Incarnation != r.vm.Incarnation || s.Phase == vmspec.Stopped {
 			t.Errorf("the new Manager lists the running VM as missing, stopped or changed: %+v", s)
 		}
 		m.sync(t, r.vm)
@@ -63,10 +67,10 @@ func TestSlowShimIsNotRebooted(t *testing.T) {
 		m = r.manage(t)
 		m.sync(t, r.vm)
 		var restarts int
-		s := m.await(t, r, "web-0", "seen again", func(s Status) bool {
+		s := m.await(t, r, "web-0", "seen again", func(s vmspec.Status) bool {
 			restarts++
 			for _, vm := range r.cfg.Fake.vms {
-				vm.updateStatus(func(s *Status) { s.Restarts = restarts })
+				vm.updateStatus(func(s *vmspec.Status) { s.Restarts = restarts })
 			}
 			return ready(s) && s.Restarts > 0 && adopts.Load() > 3
 		})
@@ -84,7 +88,7 @@ func TestSlowShimIsNotRebooted(t *testing.T) {
 		m = r.manage(t)
 		r.vm.Run = false
 		m.sync(t, r.vm)
-		m.await(t, r, "web-0", "stopped", func(s Status) bool { return s.Phase == Stopped })
+		m.await(t, r, "web-0", "stopped", func(s vmspec.Status) bool { return s.Phase == vmspec.Stopped })
 		if r.cfg.Fake.Kill("web-0", "") {
 			t.Error("the VM is reported as stopped but is still running")
 		}
@@ -100,21 +104,23 @@ func TestUnreadableDefinitionKeepsTheDisk(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			r := fakeRig(t)
-			r.vm.DiskBytes = MinDisk
+			r.vm.DiskBytes = vmspec.MinDisk
 			m := r.manage(t)
 			m.sync(t, r.vm)
 			m.await(t, r, "web-0", "ready", ready)
 			m.end(t)
-			definition, disk := filepath.Join(r.cfg.Dir, "web-0", specFile), filepath.Join(r.cfg.Dir, "web-0", diskFile)
+			definition, disk := filepath.Join(r.cfg.Dir, "web-0", rundir.SpecFile), filepath.Join(r.cfg.Dir, "web-0", rundir.DiskFile)
 			saved, err := os.ReadFile(definition)
-			must(t, errors.Join(err, spoil(definition), os.WriteFile(disk, []byte("precious"), 0o600), os.Truncate(disk, MinDisk)))
+			must(t, errors.Join(err, spoil(definition), os.WriteFile(disk, []byte("precious"), 0o600), os.Truncate(disk, vmspec.MinDisk)))
 			m = r.manage(t)
 			m.sync(t, r.vm)
 			if s, _ := m.status("web-0"); !ready(s) {
 				t.Errorf("the VM is not ready: %+v", s)
 			}
 			r.cfg.Fake.Kill("web-0", "crash")
-			m.await(t, r, "web-0", "failed", func(s Status) bool { return s.Phase == Failed && strings.Contains(s.Reason, specFile) })
+			m.await(t, r, "web-0", "failed", func(s vmspec.Status) bool {
+				return s.Phase == vmspec.Failed && strings.Contains(s.Reason, rundir.SpecFile)
+			})
 			if data, err := os.ReadFile(disk); !strings.HasPrefix(string(data), "precious") {
 				t.Fatalf("disk: %.20q, %v", data, err)
 			}
@@ -138,7 +144,7 @@ func TestSlowShimsAreAdoptedConcurrently(t *testing.T) {
 	const n = 4
 	r := fakeRig(t)
 	m := r.manage(t)
-	var vms []VM
+	var vms []vmspec.VM
 	for i := range n {
 		r.vm.ID = fmt.Sprintf("web-%d", i)
 		vms = append(vms, r.vm)
@@ -228,4 +234,36 @@ func (f *Fake) authorizedKeys(id string) []string {
 		}
 	}
 	return nil
+}
+
+// A VM has the secrets of the last Sync that included them, even after a failed send or a change of
+// Manager. A Sync with nil secrets removes none.
+func TestSecretsReachTheVM(t *testing.T) {
+	r := fakeRig(t)
+	m := r.manage(t)
+	wish := func(secrets []guestwire.Secret, want string) {
+		t.Helper()
+		r.vm.Secrets = secrets
+		m.sync(t, r.vm)
+		m.await(t, r, "web-0", "ready", ready)
+		testwait.Until(t, r.patience, "secret "+want, func() bool {
+			got := r.cfg.Fake.Secrets("web-0")
+			return want == "" && len(got) == 0 || len(got) == 1 && string(got[0].Value) == want
+		})
+	}
+	one := func(v string) []guestwire.Secret { return []guestwire.Secret{{Name: "DB", Value: []byte(v)}} }
+	wish(one("a"), "a")
+	wish(one("b"), "b")
+	m.end(t)
+	m = r.manage(t)
+	wish(nil, "b")
+	wish(one("a"), "a")
+	m.end(t)
+	r.cfg.Fake.fault = failing(shimwire.OpSecrets, 3)
+	m = r.manage(t)
+	wish(one("c"), "c")
+	wish([]guestwire.Secret{}, "")
+	if s, _ := m.status("web-0"); s.Launches != 0 {
+		t.Errorf("rebooted: %+v", s)
+	}
 }

@@ -12,6 +12,9 @@ import (
 
 	"github.com/formthefog/formation/fogvm/guestwire"
 	"github.com/formthefog/formation/fogvm/vmhost/internal/disks"
+	"github.com/formthefog/formation/fogvm/vmhost/internal/rundir"
+	"github.com/formthefog/formation/fogvm/vmhost/internal/shimwire"
+	"github.com/formthefog/formation/fogvm/vmhost/vmspec"
 	"github.com/formthefog/formation/internal/codes"
 	"github.com/formthefog/formation/internal/durable"
 	"github.com/formthefog/formation/internal/wakeup"
@@ -19,7 +22,7 @@ import (
 
 type statusWatch struct {
 	inst   runningVM
-	events <-chan Status
+	events <-chan vmspec.Status
 	cancel context.CancelFunc
 }
 
@@ -41,8 +44,8 @@ func (x *statusWatch) stop() {
 	*x = statusWatch{}
 }
 
-func (w *worker) applyStatus(s Status) {
-	hasRun := s.Ready || !s.AgentAt.IsZero() && s.Phase != Failed && !s.isLockedOut() && time.Since(s.AgentAt) >= steadyRun
+func (w *worker) applyStatus(s vmspec.Status) {
+	hasRun := s.Ready || !s.AgentAt.IsZero() && s.Phase != vmspec.Failed && !isLockedOut(s) && time.Since(s.AgentAt) >= steadyRun
 	if s.Written != "" || hasRun { // a guest that can tell does so before its app runs
 		w.setWritten(s.Written)
 	}
@@ -60,19 +63,19 @@ func (w *worker) applyStatus(s Status) {
 	if !before.Asleep && s.ShimPID != 0 && s.ShimPID == before.ShimPID && !before.AgentAt.IsZero() && s.StartedAt.After(before.StartedAt) {
 		w.m.emitEvent(Event{ID: w.id, Kind: Rebooted})
 	}
-	w.updateStatus(func(st *Status) {
+	w.updateStatus(func(st *vmspec.Status) {
 		s.ID, s.Launches = w.id, st.Launches
 		if s.Incarnation == "" {
 			s.Incarnation, s.Restart = st.Incarnation, st.Restart
 		}
 		*st = s
-		if s.Phase == Running {
+		if s.Phase == vmspec.Running {
 			w.cause = ""
 		}
 	})
 }
 
-func (w *worker) emitNetworkEvents(s Status) {
+func (w *worker) emitNetworkEvents(s vmspec.Status) {
 	w.mu.Lock()
 	before := w.status
 	w.mu.Unlock()
@@ -129,8 +132,8 @@ func (w *worker) onWatchEnded(ctx context.Context) {
 	}
 	w.recallWritten()
 	if deposed {
-		w.showAwaitsCopy(deposedReason)
-		w.m.emitEvent(Event{ID: w.id, Kind: Ended, Reason: deposedReason, Cause: CauseAsked})
+		w.showAwaitsCopy(shimwire.DeposedReason)
+		w.m.emitEvent(Event{ID: w.id, Kind: Ended, Reason: shimwire.DeposedReason, Cause: CauseAsked})
 		return
 	}
 	w.mu.Lock()
@@ -140,7 +143,7 @@ func (w *worker) onWatchEnded(ctx context.Context) {
 		w.failures = 0
 	}
 	if starved != "" {
-		s.setReason(codes.OutOfMemory, starved)
+		s.SetReason(codes.OutOfMemory, starved)
 	}
 	code := s.Why.Or(s.Reason).Code
 	if code == codes.SwitchedOff {
@@ -150,8 +153,8 @@ func (w *worker) onWatchEnded(ctx context.Context) {
 }
 
 // lastStatus returns the status that the last shim of a run directory left, or zero.
-func (m *Manager) lastStatus(id, dir string) (last Status) {
-	if err := durable.ReadJSONIfExists(filepath.Join(dir, stateFile), &last); err != nil {
+func (m *Manager) lastStatus(id, dir string) (last vmspec.Status) {
+	if err := durable.ReadJSONIfExists(filepath.Join(dir, rundir.StateFile), &last); err != nil {
 		m.log.Warn("cannot read how the VM ended", "instance", id, "err", err)
 	}
 	return last
@@ -183,10 +186,10 @@ func (w *worker) resetBackoff() {
 func (w *worker) recordFailure(code codes.Code, reason string) time.Duration {
 	delay := w.backOff()
 	reason = cmp.Or(reason, "the VM ended")
-	w.updateStatus(func(st *Status) {
-		st.Phase, st.Ready, st.PID, st.ShimPID, st.HeldUntil = Failed, false, 0, 0, 0
+	w.updateStatus(func(st *vmspec.Status) {
+		st.Phase, st.Ready, st.PID, st.ShimPID, st.HeldUntil = vmspec.Failed, false, 0, 0, 0
 		st.Asleep, st.AwaitsRoom = false, false
-		st.setReason(code, reason)
+		st.SetReason(code, reason)
 		w.cause = reason
 	})
 	return delay
@@ -195,15 +198,15 @@ func (w *worker) recordFailure(code codes.Code, reason string) time.Duration {
 // diskHasData reports whether a guest ran long enough to leave data on a run directory's disk: it
 // became ready, or was up for a minute. If an error prevents the check, it returns true.
 func diskHasData(dir string) bool {
-	disk, err := os.Stat(filepath.Join(dir, diskFile))
+	disk, err := os.Stat(filepath.Join(dir, rundir.DiskFile))
 	if errors.Is(err, fs.ErrNotExist) {
 		return false
 	}
 	if err != nil || disks.HasData(dir) {
 		return true
 	}
-	var last Status
-	switch err := durable.ReadJSON(filepath.Join(dir, stateFile), &last); {
+	var last vmspec.Status
+	switch err := durable.ReadJSON(filepath.Join(dir, rundir.StateFile), &last); {
 	case errors.Is(err, fs.ErrNotExist):
 		return false
 	case err != nil:

@@ -4,6 +4,7 @@ import (
 	"context"
 	"slices"
 
+	"github.com/formthefog/formation/fogvm/vmhost/vmspec"
 	"github.com/formthefog/formation/internal/codes"
 	"github.com/formthefog/formation/internal/wakeup"
 )
@@ -49,7 +50,7 @@ func (w *worker) recallWritten() {
 }
 
 // changesFiles reports whether want has other files than the disk has last run with.
-func (w *worker) changesFiles(want VM) bool {
+func (w *worker) changesFiles(want vmspec.VM) bool {
 	return w.have != nil && w.have.VM.Pack != "" && w.have.VM.Pack != want.Pack && !slices.Equal(w.have.VM.Lowers, want.Lowers)
 }
 
@@ -58,7 +59,7 @@ type savedParts struct{ volumes, disk bool }
 
 // checkpointBeforeRelease saves the data that the previous pack has left, and stops its VM to do so. Once that VM has
 // ended, another call saves only if an app has written its first data while it stopped.
-func (w *worker) checkpointBeforeRelease(ctx context.Context, want VM) {
+func (w *worker) checkpointBeforeRelease(ctx context.Context, want vmspec.VM) {
 	if w.restoredFor != "" && w.restoredFor == want.Pack { // the restore has saved that data, and replaced it
 		return
 	}

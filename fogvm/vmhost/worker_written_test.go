@@ -11,6 +11,8 @@ import (
 	"time"
 
 	"github.com/formthefog/formation/fogvm/vmhost/internal/disks"
+	"github.com/formthefog/formation/fogvm/vmhost/internal/rundir"
+	"github.com/formthefog/formation/fogvm/vmhost/vmspec"
 	"github.com/formthefog/formation/internal/codes"
 	"github.com/formthefog/formation/internal/durable"
 	"github.com/formthefog/formation/internal/testing/testwait"
@@ -22,12 +24,12 @@ func (n *copyNode) crashUnreported() {
 	v, err := n.r.cfg.Fake.findRunning("web-0")
 	must(n.t, err)
 	v.terminate("crash")
-	must(n.t, durable.WriteJSON(filepath.Join(v.dir, stateFile), Status{Written: codes.WrittenNothing}))
+	must(n.t, durable.WriteJSON(filepath.Join(v.dir, rundir.StateFile), vmspec.Status{Written: codes.WrittenNothing}))
 }
 
 // crashAtEachStep ends the Manager, takes its workers to the desired VMs, and returns the folders that a power cut at
 // each step would leave.
-func (n *copyNode) crashAtEachStep(desired ...VM) (crashes []string) {
+func (n *copyNode) crashAtEachStep(desired ...vmspec.VM) (crashes []string) {
 	n.end(n.t)
 	n.sync(n.t, desired...)
 	must(n.t, eachStep(func() error {
@@ -57,7 +59,7 @@ func (n *copyNode) rebootFrom(dir string) *copyNode {
 }
 
 // expectRestored returns the VM to a checkpoint, and checks its disk.
-func (n *copyNode) expectRestored(vm VM, checkpoint, want string) {
+func (n *copyNode) expectRestored(vm vmspec.VM, checkpoint, want string) {
 	n.t.Helper()
 	n.writeRoot(vm.ID, "later, and longer")
 	must(n.t, n.RequestRestoreWithDisk(vm.ID, checkpoint, DiskTarget{Incarnation: vm.Incarnation, Pack: vm.Pack}))
@@ -103,9 +105,9 @@ func TestWrittenOfAVMThatHasEnded(t *testing.T) {
 			r := small(t)
 			r.vm.Guest.Settings = c.settings
 			dir := filepath.Join(r.cfg.Dir, r.vm.ID)
-			must(t, errors.Join(os.Mkdir(dir, 0o700), fakeDisk(filepath.Join(dir, diskFile), MinDisk), durable.WriteJSON(filepath.Join(dir, specFile), map[string]VM{"vm": r.vm})))
+			must(t, errors.Join(os.Mkdir(dir, 0o700), fakeDisk(filepath.Join(dir, rundir.DiskFile), vmspec.MinDisk), durable.WriteJSON(filepath.Join(dir, rundir.SpecFile), map[string]vmspec.VM{"vm": r.vm})))
 			if c.state != "" {
-				must(t, os.WriteFile(filepath.Join(dir, stateFile), []byte(c.state), 0o600))
+				must(t, os.WriteFile(filepath.Join(dir, rundir.StateFile), []byte(c.state), 0o600))
 			}
 			if !c.neverRan {
 				must(t, disks.MarkData(dir))
@@ -122,13 +124,13 @@ func TestGuestThatRunsWithoutAWordCountsAsHavingData(t *testing.T) {
 	n.end(t)
 	w := n.workers["web-0"]
 	for _, step := range []struct {
-		report Status
+		report vmspec.Status
 		want   codes.Written
 	}{
-		{Status{Phase: Launching}, codes.WrittenNothing},
-		{Status{Phase: Running, Ready: true}, codes.WrittenData},
-		{Status{Phase: Running, Ready: true, Written: codes.WrittenNothing}, codes.WrittenNothing},
-		{Status{Phase: Unhealthy, AgentAt: time.Now().Add(-steadyRun)}, codes.WrittenData},
+		{vmspec.Status{Phase: vmspec.Launching}, codes.WrittenNothing},
+		{vmspec.Status{Phase: vmspec.Running, Ready: true}, codes.WrittenData},
+		{vmspec.Status{Phase: vmspec.Running, Ready: true, Written: codes.WrittenNothing}, codes.WrittenNothing},
+		{vmspec.Status{Phase: vmspec.Unhealthy, AgentAt: time.Now().Add(-steadyRun)}, codes.WrittenData},
 	} {
 		w.applyStatus(step.report)
 		if w.currentStatus().Written != step.want {
@@ -155,7 +157,7 @@ func TestCheckpointOfAReleaseHasTheDisksLastWrites(t *testing.T) {
 			hasEnded := false
 			n := newBlankNode(t, false, func(r *rig) {
 				if c.hasVolumes {
-					r.vm = withVolume(r.vm, MinDisk)
+					r.vm = withVolume(r.vm, vmspec.MinDisk)
 				}
 				r.cfg.Fake.fault = func(op, _ string) error { return map[string]error{c.fault: errors.New("unknown")}[op] }
 				r.cfg.Fake.atEnd = func(id string) {
@@ -167,7 +169,7 @@ func TestCheckpointOfAReleaseHasTheDisksLastWrites(t *testing.T) {
 			})
 			if c.hadData {
 				n.writeRoot("web-0", "early")
-				n.await(t, n.r, "web-0", "known to have data", func(s Status) bool { return s.Written == codes.WrittenData })
+				n.await(t, n.r, "web-0", "known to have data", func(s vmspec.Status) bool { return s.Written == codes.WrittenData })
 			}
 			if c.isStopped {
 				n.stop(n.r.vm)
@@ -196,7 +198,7 @@ func TestHourlyCheckpointsIncludeADiskWithData(t *testing.T) {
 		t.Errorf("a blank disk has the checkpoints %v", all)
 	}
 	n.writeRoot("web-0", "order")
-	n.await(t, n.r, "web-0", "known to have data", func(s Status) bool { return s.Written == codes.WrittenData })
+	n.await(t, n.r, "web-0", "known to have data", func(s vmspec.Status) bool { return s.Written == codes.WrittenData })
 	first := afterAnHour()
 	if again := afterAnHour(); len(first) != 1 || !slices.Equal(first, again) {
 		t.Fatalf("want one checkpoint, also after an hour without a write: %v, then %v", first, again)
@@ -227,7 +229,7 @@ func (n *copyNode) endDeleted() (left []UnusedVolumes) {
 }
 
 // restoreDeleted runs a new instance with what a deleted one has left.
-func (n *copyNode) restoreDeleted(from VM, id string) VM {
+func (n *copyNode) restoreDeleted(from vmspec.VM, id string) vmspec.VM {
 	n.t.Helper()
 	vm := from
 	vm.ID, vm.Restore, vm.Incarnation, vm.Copied = id, from.ID, "of-"+id, false
@@ -238,7 +240,7 @@ func (n *copyNode) restoreDeleted(from VM, id string) VM {
 
 func (n *copyNode) expectKeptDisk(left []UnusedVolumes, id string) {
 	n.t.Helper()
-	if len(left) != 1 || left[0].VM != id || left[0].DiskBytes != MinDisk || left[0].Used == 0 || left[0].Name != "web" || left[0].Pack != "first" {
+	if len(left) != 1 || left[0].VM != id || left[0].DiskBytes != vmspec.MinDisk || left[0].Used == 0 || left[0].Name != "web" || left[0].Pack != "first" {
 		n.t.Fatalf("want the disk of %s: %+v", id, left)
 	}
 }
@@ -262,7 +264,7 @@ func TestDiskOfADeletedInstanceComesBack(t *testing.T) {
 			withAndWithoutCopies(t, func(t *testing.T, isCopied bool) {
 				n := newBlankNode(t, isCopied, func(r *rig) {
 					if c.hasVolumes {
-						r.vm = withVolume(r.vm, MinDisk)
+						r.vm = withVolume(r.vm, vmspec.MinDisk)
 					}
 				})
 				c.write(n)

@@ -16,6 +16,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/protocol/backups/series"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/fogvm/vmhost"
+	"github.com/formthefog/formation/fogvm/vmhost/vmspec"
 	storerun "github.com/formthefog/formation/store/run"
 )
 
@@ -50,7 +51,7 @@ func benchBackups(ctx context.Context, e *env) (map[string]float64, error) {
 	}
 	out := map[string]float64{}
 	err = withManager(ctx, e, vms, func(ctx context.Context, m *vmhost.Manager) error {
-		if _, err := syncVM(ctx, m, vm, func(s vmhost.Status) bool { return s.Ready }); err != nil {
+		if _, err := syncVM(ctx, m, vm, func(s vmspec.Status) bool { return s.Ready }); err != nil {
 			return err
 		}
 		for round, sql := range backupRounds {

@@ -11,6 +11,7 @@ import (
 	"github.com/formthefog/formation/fogvm/build"
 	"github.com/formthefog/formation/fogvm/guestwire"
 	"github.com/formthefog/formation/fogvm/vmhost"
+	"github.com/formthefog/formation/fogvm/vmhost/vmspec"
 	"github.com/formthefog/formation/store"
 )
 
@@ -33,7 +34,7 @@ func benchCommit(ctx context.Context, e *env) (map[string]float64, error) {
 	}
 	out := map[string]float64{}
 	err = withManager(ctx, e, filepath.Join(e.Dir, "vms"), func(ctx context.Context, m *vmhost.Manager) error {
-		if _, err := syncVM(ctx, m, vm, func(s vmhost.Status) bool { return s.Ready }); err != nil {
+		if _, err := syncVM(ctx, m, vm, func(s vmspec.Status) bool { return s.Ready }); err != nil {
 			return err
 		}
 		if err := inGuest(ctx, m, vm.ID, io.Discard, "sh", "-c", "echo changed >>/etc/issue"); err != nil {

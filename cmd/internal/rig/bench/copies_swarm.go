@@ -17,7 +17,7 @@ import (
 	"time"
 
 	"github.com/formthefog/formation/cmd/internal/protocol/api"
-	"github.com/formthefog/formation/fogvm/vmhost"
+	"github.com/formthefog/formation/fogvm/vmhost/vmspec"
 	"github.com/formthefog/formation/internal/jsonfile"
 )
 
@@ -145,7 +145,7 @@ func (h *vmHost) crash() error {
 	err := h.cmd.Process.Kill()
 	states, globErr := filepath.Glob(filepath.Join(h.dir, "vms", "*", "state.json"))
 	for _, path := range states {
-		var s vmhost.Status
+		var s vmspec.Status
 		err = errors.Join(err, jsonfile.Read(path, &s))
 		// The shim may have ended, and another process may have its number.
 		if line, gone := os.ReadFile(fmt.Sprintf("/proc/%d/cmdline", s.ShimPID)); gone == nil && bytes.Contains(line, []byte(h.dir+"/")) {

@@ -6,7 +6,7 @@ import (
 	"fmt"
 	"time"
 
-	"github.com/formthefog/formation/fogvm/vmhost"
+	"github.com/formthefog/formation/fogvm/vmhost/vmspec"
 )
 
 // benchTakeoverWithData kills a node that runs the same app twice: with a volume, to which it commits, and
@@ -84,7 +84,7 @@ func awaitPackTemplates(ctx context.Context, nodes []*vmHost, pack string, count
 }
 
 // awaitSuccessor waits until one of the nodes has the instance ready, from its pack's template.
-func awaitSuccessor(ctx context.Context, nodes []*vmHost, id string) (successor *vmHost, s vmhost.Status, err error) {
+func awaitSuccessor(ctx context.Context, nodes []*vmHost, id string) (successor *vmHost, s vmspec.Status, err error) {
 	err = pollUntil(ctx, "a successor for "+id, func() (_ bool, err error) {
 		for _, successor = range nodes {
 			if s, err = successor.vmStatus(id); err != nil || s.Ready {
@@ -96,5 +96,5 @@ func awaitSuccessor(ctx context.Context, nodes []*vmHost, id string) (successor 
 	if err != nil {
 		return nil, s, err
 	}
-	return successor, s, startedFrom(s, vmhost.PackTemplate)
+	return successor, s, startedFrom(s, vmspec.PackTemplate)
 }

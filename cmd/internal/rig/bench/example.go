@@ -12,13 +12,14 @@ import (
 
 	"github.com/formthefog/formation/fogvm/guestwire"
 	"github.com/formthefog/formation/fogvm/vmhost"
+	"github.com/formthefog/formation/fogvm/vmhost/vmspec"
 )
 
 const examplePort = 8080
 
 // exampleVM returns benchVM with the README's example, a web server in Python. It builds the
 // example, so the working folder must be the checkout.
-func exampleVM(ctx context.Context, e *env) (vmhost.VM, error) {
+func exampleVM(ctx context.Context, e *env) (vmspec.VM, error) {
 	vm, err := benchVM(ctx, e)
 	if err != nil {
 		return vm, err
@@ -35,9 +36,9 @@ func exampleVM(ctx context.Context, e *env) (vmhost.VM, error) {
 }
 
 // timeFirstAnswer starts an exampleVM, and returns the time until its first page arrives.
-func timeFirstAnswer(ctx context.Context, m *vmhost.Manager, vm vmhost.VM) (vmhost.Status, time.Duration, error) {
+func timeFirstAnswer(ctx context.Context, m *vmhost.Manager, vm vmspec.VM) (vmspec.Status, time.Duration, error) {
 	start := time.Now()
-	s, err := syncVM(ctx, m, vm, func(s vmhost.Status) bool { return !s.AgentAt.IsZero() })
+	s, err := syncVM(ctx, m, vm, func(s vmspec.Status) bool { return !s.AgentAt.IsZero() })
 	if err != nil {
 		return s, 0, err
 	}

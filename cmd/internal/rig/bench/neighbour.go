@@ -15,6 +15,7 @@ import (
 
 	"github.com/formthefog/formation/fogvm/vmhost"
 	"github.com/formthefog/formation/fogvm/vmhost/flowlog"
+	"github.com/formthefog/formation/fogvm/vmhost/vmspec"
 	"github.com/formthefog/formation/wg/wgtest"
 )
 
@@ -68,8 +69,8 @@ func benchNeighbour(ctx context.Context, e *env) (out map[string]float64, err er
 		if _, err := m.ReadUsage(ctx); err != nil { // only later runs are measured
 			return err
 		}
-		if _, err := syncUntil(ctx, m, []vmhost.VM{hog, neighbour}, func(list []vmhost.Status) bool {
-			return !slices.ContainsFunc(list, func(s vmhost.Status) bool { return !s.Ready && s.Phase != vmhost.Failed })
+		if _, err := syncUntil(ctx, m, []vmspec.VM{hog, neighbour}, func(list []vmspec.Status) bool {
+			return !slices.ContainsFunc(list, func(s vmspec.Status) bool { return !s.Ready && s.Phase != vmspec.Failed })
 		}); err != nil {
 			return err
 		}

@@ -11,7 +11,7 @@ import (
 	"syscall"
 	"time"
 
-	"github.com/formthefog/formation/fogvm/vmhost"
+	"github.com/formthefog/formation/fogvm/vmhost/vmspec"
 	"github.com/formthefog/formation/internal/jsonfile"
 )
 
@@ -44,7 +44,7 @@ func benchShip(ctx context.Context, e *env) (map[string]float64, error) {
 			return nil, err
 		}
 		end := time.Now()
-		s, err := node.awaitReady(ctx, id, vmhost.PackTemplate)
+		s, err := node.awaitReady(ctx, id, vmspec.PackTemplate)
 		if err != nil {
 			return nil, err
 		}
@@ -101,7 +101,7 @@ func benchTakeover(ctx context.Context, e *env) (map[string]float64, error) {
 	if err != nil {
 		return nil, err
 	}
-	s, err := second.awaitReady(ctx, id, vmhost.PackTemplate)
+	s, err := second.awaitReady(ctx, id, vmspec.PackTemplate)
 	if err != nil {
 		return nil, err
 	}
@@ -161,7 +161,7 @@ func (h *vmHost) awaitLogLine(ctx context.Context, words ...string) (at time.Tim
 }
 
 // awaitReady waits until the shim reports the instance's first replica as ready.
-func (h *vmHost) awaitReady(ctx context.Context, instance string, from vmhost.Template) (s vmhost.Status, err error) {
+func (h *vmHost) awaitReady(ctx context.Context, instance string, from vmspec.Template) (s vmspec.Status, err error) {
 	err = pollUntil(ctx, "a replica of "+instance, func() (_ bool, err error) {
 		s, err = h.vmStatus(instance)
 		return s.Ready, err
@@ -173,7 +173,7 @@ func (h *vmHost) awaitReady(ctx context.Context, instance string, from vmhost.Te
 }
 
 // vmStatus returns what the shim reports of the instance's first replica. It is zero without a shim.
-func (h *vmHost) vmStatus(instance string) (s vmhost.Status, err error) {
+func (h *vmHost) vmStatus(instance string) (s vmspec.Status, err error) {
 	err = jsonfile.ReadIfExists(filepath.Join(h.dir, "vms", instance+"-0", "state.json"), &s)
 	return s, err
 }

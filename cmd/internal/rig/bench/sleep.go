@@ -8,6 +8,7 @@ import (
 	"github.com/prometheus/procfs"
 
 	"github.com/formthefog/formation/fogvm/vmhost"
+	"github.com/formthefog/formation/fogvm/vmhost/vmspec"
 )
 
 // benchSleep asks the sleeping example for a page, in turn with starts of it from its pack's template, and with
@@ -17,18 +18,18 @@ func benchSleep(ctx context.Context, e *env) (map[string]float64, error) {
 	if err != nil {
 		return nil, err
 	}
-	pack := &startMode{name: "pack template", cfg: vmhost.Config{Templates: "on"}, known: vm, from: vmhost.PackTemplate}
+	pack := &startMode{name: "pack template", cfg: vmhost.Config{Templates: "on"}, known: vm, from: vmspec.PackTemplate}
 	wake, sleeper := &startMode{name: "wake"}, vm
 	sleeper.Sleep.After = time.Second
 	var awake, asleep, restores []float64
-	noteMemory := func(list *[]float64, cond func(vmhost.Status) bool) error {
+	noteMemory := func(list *[]float64, cond func(vmspec.Status) bool) error {
 		s, err := syncVM(ctx, wake.manager, sleeper, cond)
 		bytes, unread := memoryOfVM(s)
 		*list = append(*list, bytes/(1<<20))
 		return errors.Join(err, unread)
 	}
 	err = withModes(ctx, e, []*startMode{pack, wake}, func() error {
-		s, err := syncVM(ctx, wake.manager, sleeper, func(s vmhost.Status) bool { return s.Asleep })
+		s, err := syncVM(ctx, wake.manager, sleeper, func(s vmspec.Status) bool { return s.Asleep })
 		if err != nil {
 			return err
 		}
@@ -39,7 +40,7 @@ func benchSleep(ctx context.Context, e *env) (map[string]float64, error) {
 		if err != nil {
 			return err
 		}
-		hasNoQEMU := func(s vmhost.Status) bool { return s.Asleep && s.PID == 0 }
+		hasNoQEMU := func(s vmspec.Status) bool { return s.Asleep && s.PID == 0 }
 		for range 5 {
 			if _, err := syncVM(ctx, wake.manager, sleeper, hasNoQEMU); err != nil {
 				return err
@@ -57,7 +58,7 @@ func benchSleep(ctx context.Context, e *env) (map[string]float64, error) {
 			began := time.Now()
 			err = getPage(ctx, wake.manager, vm.ID)
 			wake.answer = append(wake.answer, time.Since(began).Seconds())
-			if err := errors.Join(err, noteMemory(&awake, func(s vmhost.Status) bool { return !s.Asleep })); err != nil {
+			if err := errors.Join(err, noteMemory(&awake, func(s vmspec.Status) bool { return !s.Asleep })); err != nil {
 				return err
 			}
 		}
@@ -74,7 +75,7 @@ func benchSleep(ctx context.Context, e *env) (map[string]float64, error) {
 }
 
 // memoryOfVM sums the PSS of a VM's keeper, shim and QEMU.
-func memoryOfVM(s vmhost.Status) (sum float64, _ error) {
+func memoryOfVM(s vmspec.Status) (sum float64, _ error) {
 	shim, err := procfs.NewProc(s.ShimPID)
 	if err != nil {
 		return 0, err

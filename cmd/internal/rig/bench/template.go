@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/formthefog/formation/fogvm/vmhost"
+	"github.com/formthefog/formation/fogvm/vmhost/vmspec"
 )
 
 // benchTemplate starts the example in four modes in turn, each time with a new disk. It measures
@@ -27,8 +28,8 @@ func benchTemplate(ctx context.Context, e *env) (map[string]float64, error) {
 	other := vm // another pack on the same base
 	other.Lowers = vm.Lowers[len(vm.Lowers)-1:]
 	before := &startMode{name: "untuned boot", cfg: vmhost.Config{Templates: "off", QEMU: untuned}}
-	base := &startMode{name: "base template", cfg: vmhost.Config{Templates: "on"}, known: other, from: vmhost.BaseTemplate}
-	pack := &startMode{name: "pack template", cfg: vmhost.Config{Templates: "on"}, known: vm, from: vmhost.PackTemplate}
+	base := &startMode{name: "base template", cfg: vmhost.Config{Templates: "on"}, known: other, from: vmspec.BaseTemplate}
+	pack := &startMode{name: "pack template", cfg: vmhost.Config{Templates: "on"}, known: vm, from: vmspec.PackTemplate}
 	modes := []*startMode{before, {name: "boot", cfg: vmhost.Config{Templates: "off"}}, base, pack}
 	err = withModes(ctx, e, modes, func() error {
 		for round := range 5 {
@@ -58,8 +59,8 @@ func benchTemplate(ctx context.Context, e *env) (map[string]float64, error) {
 type startMode struct {
 	name  string
 	cfg   vmhost.Config
-	known vmhost.VM // the VM for which templates are prepared
-	from  vmhost.Template
+	known vmspec.VM // the VM for which templates are prepared
+	from  vmspec.Template
 
 	manager       *vmhost.Manager
 	agent, answer []float64
@@ -82,7 +83,7 @@ func withModes(ctx context.Context, e *env, modes []*startMode, f func() error) 
 	})
 }
 
-func (w *startMode) timeStart(ctx context.Context, vm vmhost.VM) error {
+func (w *startMode) timeStart(ctx context.Context, vm vmspec.VM) error {
 	begin := time.Now()
 	s, answer, err := timeFirstAnswer(ctx, w.manager, vm)
 	if err != nil {
@@ -92,7 +93,7 @@ func (w *startMode) timeStart(ctx context.Context, vm vmhost.VM) error {
 	return errors.Join(startedFrom(s, w.from), endVMs(ctx, w.manager))
 }
 
-func startedFrom(s vmhost.Status, want vmhost.Template) error {
+func startedFrom(s vmspec.Status, want vmspec.Template) error {
 	if s.Template != want {
 		return fmt.Errorf("%s started from the template %q, not from %q", s.ID, s.Template, want)
 	}
@@ -100,14 +101,14 @@ func startedFrom(s vmhost.Status, want vmhost.Template) error {
 }
 
 // awaitTemplates has a manager without VMs create the templates for vm.
-func awaitTemplates(ctx context.Context, m *vmhost.Manager, vm vmhost.VM) error {
-	m.SetStandbyVMs([]vmhost.VM{vm})
+func awaitTemplates(ctx context.Context, m *vmhost.Manager, vm vmspec.VM) error {
+	m.SetStandbyVMs([]vmspec.VM{vm})
 	if err := m.Sync(ctx, nil); err != nil {
 		return err
 	}
 	return pollUntil(ctx, "the template of the pack", func() (bool, error) {
 		from, err := m.TemplateFor(vm)
-		return from == vmhost.PackTemplate, err
+		return from == vmspec.PackTemplate, err
 	})
 }
 
@@ -124,10 +125,10 @@ func pollUntil(ctx context.Context, what string, done func() (bool, error)) erro
 }
 
 // syncAll makes vms the only VMs, and waits until cond is true for each.
-func syncAll(ctx context.Context, m *vmhost.Manager, vms []vmhost.VM, cond func(vmhost.Status) bool) (found []vmhost.Status, err error) {
-	_, err = syncUntil(ctx, m, vms, func(list []vmhost.Status) bool {
-		found = slices.DeleteFunc(list, func(s vmhost.Status) bool {
-			return !cond(s) || !slices.ContainsFunc(vms, func(vm vmhost.VM) bool { return vm.ID == s.ID })
+func syncAll(ctx context.Context, m *vmhost.Manager, vms []vmspec.VM, cond func(vmspec.Status) bool) (found []vmspec.Status, err error) {
+	_, err = syncUntil(ctx, m, vms, func(list []vmspec.Status) bool {
+		found = slices.DeleteFunc(list, func(s vmspec.Status) bool {
+			return !cond(s) || !slices.ContainsFunc(vms, func(vm vmspec.VM) bool { return vm.ID == s.ID })
 		})
 		return len(found) == len(vms)
 	})

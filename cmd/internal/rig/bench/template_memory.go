@@ -11,6 +11,7 @@ import (
 	"syscall"
 
 	"github.com/formthefog/formation/fogvm/vmhost"
+	"github.com/formthefog/formation/fogvm/vmhost/vmspec"
 )
 
 // benchTemplateMemory compares the guest RAM of four VMs from the example's template with that of
@@ -21,7 +22,7 @@ func benchTemplateMemory(ctx context.Context, e *env) (map[string]float64, error
 		return nil, err
 	}
 	boot := &startMode{name: "boot", cfg: vmhost.Config{Templates: "off"}}
-	pack := &startMode{name: "pack", cfg: vmhost.Config{Templates: "on"}, known: vm, from: vmhost.PackTemplate}
+	pack := &startMode{name: "pack", cfg: vmhost.Config{Templates: "on"}, known: vm, from: vmspec.PackTemplate}
 	var booted, clones guestRAM
 	err = withModes(ctx, e, []*startMode{boot, pack}, func() (err error) {
 		if booted, err = ramOfFour(ctx, boot, vm); err == nil {
@@ -44,13 +45,13 @@ type guestRAM struct {
 	template float64 // all pages of their template, touched or not
 }
 
-func ramOfFour(ctx context.Context, w *startMode, vm vmhost.VM) (ram guestRAM, err error) {
-	var four []vmhost.VM
+func ramOfFour(ctx context.Context, w *startMode, vm vmspec.VM) (ram guestRAM, err error) {
+	var four []vmspec.VM
 	for i := range 4 {
 		vm.ID = fmt.Sprint("bench-", i)
 		four = append(four, vm)
 	}
-	list, err := syncAll(ctx, w.manager, four, func(s vmhost.Status) bool { return s.Ready })
+	list, err := syncAll(ctx, w.manager, four, func(s vmspec.Status) bool { return s.Ready })
 	for _, s := range list {
 		err = errors.Join(err, startedFrom(s, w.from), getPage(ctx, w.manager, s.ID))
 	}

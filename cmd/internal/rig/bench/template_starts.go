@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/formthefog/formation/fogvm/vmhost"
+	"github.com/formthefog/formation/fogvm/vmhost/vmspec"
 )
 
 // benchStarts starts a thousand VMs with new disks: nine in ten from a pack's template, the rest
@@ -18,13 +19,13 @@ func benchStarts(ctx context.Context, e *env) (map[string]float64, error) {
 	if err != nil {
 		return nil, err
 	}
-	vm.DiskBytes = vmhost.MinDisk
-	w := &startMode{name: "starts", cfg: vmhost.Config{Templates: "on"}, known: vm, from: vmhost.PackTemplate}
+	vm.DiskBytes = vmspec.MinDisk
+	w := &startMode{name: "starts", cfg: vmhost.Config{Templates: "on"}, known: vm, from: vmspec.PackTemplate}
 	tally := startTally{seen: map[string]bool{}}
 	err = withModes(ctx, e, []*startMode{w}, func() error {
 		w.manager.SetDeletedFunc(func(string, string) bool { return true })
 		const starts = 1000
-		var batch []vmhost.VM
+		var batch []vmspec.VM
 		for i := 1; i <= starts; i++ {
 			next := vm
 			next.ID = fmt.Sprint("bench-", i)
@@ -57,17 +58,17 @@ type startTally struct {
 }
 
 // startBatch replaces the running VMs with vms, and counts the results.
-func (t *startTally) startBatch(ctx context.Context, m *vmhost.Manager, vms []vmhost.VM) error {
+func (t *startTally) startBatch(ctx context.Context, m *vmhost.Manager, vms []vmspec.VM) error {
 	ctx, cancel := context.WithTimeout(ctx, 3*time.Minute)
 	defer cancel()
-	list, err := syncAll(ctx, m, vms, func(s vmhost.Status) bool { return s.SSHHostKey != "" })
+	list, err := syncAll(ctx, m, vms, func(s vmspec.Status) bool { return s.SSHHostKey != "" })
 	if err != nil {
 		return err
 	}
 	for _, s := range list {
 		if s.Template == "" || s.Launches != 1 {
 			t.hung++
-		} else if s.Template == vmhost.BaseTemplate {
+		} else if s.Template == vmspec.BaseTemplate {
 			t.ofBase++
 		}
 		t.slowest = max(t.slowest, s.AgentAt.Sub(s.StartedAt))

@@ -13,6 +13,7 @@ import (
 
 	"github.com/formthefog/formation/fogvm/guestwire"
 	"github.com/formthefog/formation/fogvm/vmhost"
+	"github.com/formthefog/formation/fogvm/vmhost/vmspec"
 	"github.com/formthefog/formation/internal/wakeup"
 	"github.com/formthefog/formation/store"
 )
@@ -45,8 +46,8 @@ func benchBoot(ctx context.Context, e *env) (map[string]float64, error) {
 
 // benchVM returns a small VM of the base. It uses the folder FORMATION_VM_BASE (vmlinuz,
 // modules.cpio, rootfs.sqfs) if that is set, and otherwise the base's CAR.
-func benchVM(ctx context.Context, e *env) (vmhost.VM, error) {
-	vm := vmhost.VM{ID: "bench-0", Incarnation: "1", Run: true, VCPU: 1, MemoryBytes: 512 << 20, DiskBytes: 1 << 30,
+func benchVM(ctx context.Context, e *env) (vmspec.VM, error) {
+	vm := vmspec.VM{ID: "bench-0", Incarnation: "1", Run: true, VCPU: 1, MemoryBytes: 512 << 20, DiskBytes: 1 << 30,
 		Guest: guestwire.Config{Hostname: "bench"}}
 	if dir := os.Getenv("FORMATION_VM_BASE"); dir != "" {
 		vm.Kernel, vm.Initrd = filepath.Join(dir, "vmlinuz"), filepath.Join(dir, "modules.cpio")
@@ -98,10 +99,10 @@ func importBase(ctx context.Context, e *env) (*store.Store, cid.Cid, error) {
 	return st, root, nil
 }
 
-func bootManaged(ctx context.Context, e *env, dir string, vm vmhost.VM) (took time.Duration, accel string, err error) {
+func bootManaged(ctx context.Context, e *env, dir string, vm vmspec.VM) (took time.Duration, accel string, err error) {
 	err = withManager(ctx, e, dir, func(ctx context.Context, m *vmhost.Manager) error {
 		start := time.Now()
-		s, err := syncVM(ctx, m, vm, func(s vmhost.Status) bool { return !s.AgentAt.IsZero() })
+		s, err := syncVM(ctx, m, vm, func(s vmspec.Status) bool { return !s.AgentAt.IsZero() })
 		took, accel = s.AgentAt.Sub(start), s.Accel
 		return err
 	})
@@ -129,26 +130,26 @@ func withManagerOf(ctx context.Context, e *env, cfg vmhost.Config, f func(contex
 }
 
 func endVMs(ctx context.Context, m *vmhost.Manager) error {
-	_, err := syncUntil(ctx, m, nil, func(list []vmhost.Status) bool { return len(list) == 0 })
+	_, err := syncUntil(ctx, m, nil, func(list []vmspec.Status) bool { return len(list) == 0 })
 	return err
 }
 
 // syncVM makes vm the only VM, and waits until cond is true for its current restart.
-func syncVM(ctx context.Context, m *vmhost.Manager, vm vmhost.VM, cond func(vmhost.Status) bool) (vmhost.Status, error) {
-	list, err := syncUntil(ctx, m, []vmhost.VM{vm}, func(list []vmhost.Status) bool {
-		return len(list) > 0 && list[0].Restart == vm.Restart && (cond(list[0]) || list[0].Phase == vmhost.Failed)
+func syncVM(ctx context.Context, m *vmhost.Manager, vm vmspec.VM, cond func(vmspec.Status) bool) (vmspec.Status, error) {
+	list, err := syncUntil(ctx, m, []vmspec.VM{vm}, func(list []vmspec.Status) bool {
+		return len(list) > 0 && list[0].Restart == vm.Restart && (cond(list[0]) || list[0].Phase == vmspec.Failed)
 	})
 	if err != nil {
-		return vmhost.Status{}, err
+		return vmspec.Status{}, err
 	}
-	if list[0].Phase == vmhost.Failed {
+	if list[0].Phase == vmspec.Failed {
 		err = errors.New(list[0].Reason)
 	}
 	return list[0], err
 }
 
 // syncUntil makes vms the only VMs, and returns the manager's list once done accepts it.
-func syncUntil(ctx context.Context, m *vmhost.Manager, vms []vmhost.VM, done func([]vmhost.Status) bool) ([]vmhost.Status, error) {
+func syncUntil(ctx context.Context, m *vmhost.Manager, vms []vmspec.VM, done func([]vmspec.Status) bool) ([]vmspec.Status, error) {
 	if err := m.Sync(ctx, vms); err != nil {
 		return nil, err
 	}

@@ -16,7 +16,7 @@ import (
 	"time"
 
 	"github.com/formthefog/formation/fogvm/guestwire"
-	"github.com/formthefog/formation/fogvm/vmhost"
+	"github.com/formthefog/formation/fogvm/vmhost/vmspec"
 )
 
 // bareVM runs a guest under a plain QEMU command, without a shim.
@@ -31,7 +31,7 @@ type bareVM struct {
 }
 
 // newBareVM makes the disk, because a user would have one ready. It takes the initramfs from a manager's folder.
-func newBareVM(ctx context.Context, e *env, vm vmhost.VM, managerDir, accel string) (*bareVM, error) {
+func newBareVM(ctx context.Context, e *env, vm vmspec.VM, managerDir, accel string) (*bareVM, error) {
 	initramfs, err := filepath.Glob(filepath.Join(managerDir, ".cache", "initramfs-*"))
 	if err != nil || len(initramfs) != 1 {
 		return nil, fmt.Errorf("initramfs: found %v, %w", initramfs, err)

@@ -15,6 +15,7 @@ import (
 
 	"github.com/formthefog/formation/fogvm/guestwire"
 	"github.com/formthefog/formation/fogvm/vmhost"
+	"github.com/formthefog/formation/fogvm/vmhost/vmspec"
 	storerun "github.com/formthefog/formation/store/run"
 )
 
@@ -92,7 +93,7 @@ func benchCheckpoint(ctx context.Context, e *env) (map[string]float64, error) {
 	vm.VolumeBytes, vm.Guest.Volumes = 1<<30, []storerun.Volume{{Path: "/data", Bytes: 1 << 30}}
 	out := map[string]float64{}
 	err = withManager(ctx, e, filepath.Join(e.Dir, "vms"), func(ctx context.Context, m *vmhost.Manager) error {
-		up := func(s vmhost.Status) bool { return s.Ready }
+		up := func(s vmspec.Status) bool { return s.Ready }
 		if _, err := syncVM(ctx, m, vm, up); err != nil {
 			return err
 		}
@@ -133,7 +134,7 @@ func benchCheckpoint(ctx context.Context, e *env) (map[string]float64, error) {
 
 // restoreCost returns the median seconds that restoring a checkpoint adds to a restart, up to the
 // first answer. It alternates between both kinds of restart.
-func restoreCost(ctx context.Context, e *env, m *vmhost.Manager, vm vmhost.VM, checkpoint string) (float64, error) {
+func restoreCost(ctx context.Context, e *env, m *vmhost.Manager, vm vmspec.VM, checkpoint string) (float64, error) {
 	var added []float64
 	for range 5 {
 		vm.Restart++

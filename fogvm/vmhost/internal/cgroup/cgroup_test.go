@@ -7,7 +7,7 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/formthefog/formation/fogvm/vmhost/internal/vmspec"
+	"github.com/formthefog/formation/fogvm/vmhost/vmspec"
 )
 
 // fakeCgroups makes a cgroup v2 hierarchy from the delegated controllers of each path. A "busy"

@@ -12,7 +12,7 @@ import (
 	"github.com/formthefog/formation/fogvm/guestwire"
 	"github.com/formthefog/formation/fogvm/vmhost/internal/cgroup"
 	"github.com/formthefog/formation/fogvm/vmhost/internal/guestnet"
-	"github.com/formthefog/formation/fogvm/vmhost/internal/vmspec"
+	"github.com/formthefog/formation/fogvm/vmhost/vmspec"
 )
 
 // descriptors are the file descriptors that QEMU inherits. QEMU opens none of a VM's files by path.

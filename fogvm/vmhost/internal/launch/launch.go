@@ -20,7 +20,7 @@ import (
 	"github.com/formthefog/formation/fogvm/vmhost/internal/guestnet"
 	"github.com/formthefog/formation/fogvm/vmhost/internal/memfile"
 	"github.com/formthefog/formation/fogvm/vmhost/internal/templates"
-	"github.com/formthefog/formation/fogvm/vmhost/internal/vmspec"
+	"github.com/formthefog/formation/fogvm/vmhost/vmspec"
 	"github.com/formthefog/formation/internal/codes"
 )
 

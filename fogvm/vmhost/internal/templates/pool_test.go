@@ -10,7 +10,7 @@ import (
 	"time"
 
 	"github.com/formthefog/formation/fogvm/vmhost/internal/memfile"
-	"github.com/formthefog/formation/fogvm/vmhost/internal/vmspec"
+	"github.com/formthefog/formation/fogvm/vmhost/vmspec"
 )
 
 // poolRig is a pool on a host with room for three templates of 1 GiB.

@@ -21,13 +21,14 @@ import (
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/fogvm/guestwire"
 	"github.com/formthefog/formation/fogvm/vmhost"
+	"github.com/formthefog/formation/fogvm/vmhost/vmspec"
 	"github.com/formthefog/formation/internal/wakeup"
 	"github.com/formthefog/formation/wg/carrier"
 )
 
 // VMs is the part of *vmhost.Manager that connects guests to the mesh.
 type VMs interface {
-	List() []vmhost.Status
+	List() []vmspec.Status
 	Mesh(ctx context.Context, id string) (*vmhost.MeshPort, error)
 	MeshNews(ctx context.Context, id string) (net.Conn, error)
 }

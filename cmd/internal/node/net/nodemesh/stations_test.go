@@ -25,6 +25,7 @@ import (
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/fogvm/guestwire"
 	"github.com/formthefog/formation/fogvm/vmhost"
+	"github.com/formthefog/formation/fogvm/vmhost/vmspec"
 	"github.com/formthefog/formation/internal/testing/testwait"
 	"github.com/formthefog/formation/wg/carrier"
 	"github.com/formthefog/formation/wg/wgtest"
@@ -125,10 +126,10 @@ func (h *hosted) boot(id string) ([32]byte, func(*vmhost.MeshPort)) {
 // claim makes the node claim those slots.
 func (h *hosted) claim(slots ...int) {
 	h.t.Helper()
-	var vms []vmhost.VM
+	var vms []vmspec.VM
 	var claims []crdt.Claim
 	for _, slot := range slots {
-		vms = append(vms, vmhost.VM{ID: appspec.VMID(h.id, slot), Incarnation: "1", Run: true, Kernel: "k", Initrd: "i", Lowers: []string{"l"},
+		vms = append(vms, vmspec.VM{ID: appspec.VMID(h.id, slot), Incarnation: "1", Run: true, Kernel: "k", Initrd: "i", Lowers: []string{"l"},
 			VCPU: 1, MemoryBytes: 512 << 20, DiskBytes: 1 << 30, Guest: guestwire.Config{Mesh: &guestwire.MeshConfig{}}})
 		claims = append(claims, crdt.Claim{Instance: h.id, Owner: stmt.KeyOf(seedKey(9)), Slot: slot, Phase: crdt.ClaimRunning, MeshKey: "x"})
 	}

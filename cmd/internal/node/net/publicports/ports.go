@@ -25,7 +25,7 @@ import (
 	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/reach"
 	"github.com/formthefog/formation/crdt/stmt"
-	"github.com/formthefog/formation/fogvm/vmhost"
+	"github.com/formthefog/formation/fogvm/vmhost/vmspec"
 	"github.com/formthefog/formation/internal/slots"
 	"github.com/formthefog/formation/p2p"
 )
@@ -34,7 +34,7 @@ import (
 type VMs interface {
 	Dial(ctx context.Context, id string, port int) (net.Conn, error)
 	DialUDP(ctx context.Context, id string, port int) (net.Conn, error)
-	List() []vmhost.Status
+	List() []vmspec.Status
 }
 
 // Config has the dependencies of Ports.
@@ -80,7 +80,7 @@ func (p *Ports) dialPort(ctx context.Context, r api.PublicRequest) (net.Conn, er
 		return nil, api.Problemf(api.ExitNotAllowed, "%s does not expose %d/%s as public", spec.Name, r.Port, r.Proto)
 	}
 	id := appspec.VMID(r.Instance, r.Slot)
-	if !slices.ContainsFunc(p.cfg.VMs.List(), func(s vmhost.Status) bool { return s.ID == id }) {
+	if !slices.ContainsFunc(p.cfg.VMs.List(), func(s vmspec.Status) bool { return s.ID == id }) {
 		return nil, api.Problemf(api.ExitNotFound, "replica %d of %s does not run on this node", r.Slot, spec.Name)
 	}
 	c, err := p.connect(ctx, id, r)

@@ -34,6 +34,7 @@ import (
 	"github.com/formthefog/formation/crdt/statesync"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/fogvm/vmhost"
+	"github.com/formthefog/formation/fogvm/vmhost/vmspec"
 	"github.com/formthefog/formation/internal/codes"
 	"github.com/formthefog/formation/internal/lists"
 	"github.com/formthefog/formation/store"
@@ -138,7 +139,7 @@ func (b *Host) listReplicas() (list []backupjobs.Replica, known bool) {
 }
 
 // whyBackupWaits returns "" if the holder of a replica can back it up now.
-func whyBackupWaits(spec appspec.Spec, claim crdt.Claim, vm vmhost.Status, onlySettings, isProject bool) string {
+func whyBackupWaits(spec appspec.Spec, claim crdt.Claim, vm vmspec.Status, onlySettings, isProject bool) string {
 	// A replica with data of its own may never get that of a restore, so its backups go on.
 	restore, floor := spec.Restores[claim.Slot].ID, spec.RestoreFloor(claim.Slot)
 	hasData := vm.HasVolumes || vm.Size.VolumeBytes == 0 && vm.HasData
@@ -146,7 +147,7 @@ func whyBackupWaits(spec appspec.Spec, claim crdt.Claim, vm vmhost.Status, onlyS
 	switch {
 	case restore != "" && restore != vm.Restored && (!hasData || isOutdated) || vm.Why.Code == codes.AwaitsData:
 		return "its restore has not finished"
-	case vm.Restored != "" && vm.Phase == vmhost.Launching && vm.Launches <= 1 && vm.AgentAt.IsZero(): // only the start puts a restored disk in place
+	case vm.Restored != "" && vm.Phase == vmspec.Launching && vm.Launches <= 1 && vm.AgentAt.IsZero(): // only the start puts a restored disk in place
 		return "its VM is starting"
 	case onlySettings && isProject:
 	case onlySettings:

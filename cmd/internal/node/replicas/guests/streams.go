@@ -19,6 +19,7 @@ import (
 	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/fogvm/guestwire"
 	"github.com/formthefog/formation/fogvm/vmhost"
+	"github.com/formthefog/formation/fogvm/vmhost/vmspec"
 	"github.com/formthefog/formation/internal/codes"
 )
 
@@ -32,7 +33,7 @@ type StreamVMs interface {
 	ReceiveRestore(ctx context.Context, id, restore string, r io.Reader) error
 	SendCheckpointWithDisk(ctx context.Context, id, name string, w io.Writer, sizes func(disk, volumes int64) error) error
 	ReceiveRestoreWithDisk(ctx context.Context, id, restore string, to vmhost.DiskTarget, withVolumes bool, r io.Reader) error
-	List() []vmhost.Status
+	List() []vmspec.Status
 }
 
 // StreamsConfig has the dependencies of Streams.
@@ -91,7 +92,7 @@ func (g *Streams) dialProblem(req api.ProxyRequest, vm string, err error) error 
 		name = spec.Name
 	}
 	port := fmt.Sprintf("port %d of %s/%d", req.Port, name, req.Slot)
-	starting := slices.ContainsFunc(g.cfg.VMs.List(), func(s vmhost.Status) bool { return s.ID == vm && s.Phase == vmhost.Launching })
+	starting := slices.ContainsFunc(g.cfg.VMs.List(), func(s vmspec.Status) bool { return s.ID == vm && s.Phase == vmspec.Launching })
 	closed := errors.Is(err, vmhost.ErrPortClosed)
 	switch {
 	case starting && (closed || errors.Is(err, vmhost.ErrNotRunning) || errors.Is(err, context.DeadlineExceeded)):
@@ -165,7 +166,7 @@ func (g *Streams) authoriseVM(proto, instance string, use api.Use) (string, erro
 		return "", api.Problemf(api.ExitUsage, "%s is not confidential", spec.Name)
 	}
 	id := appspec.VMID(instance, use.Slot)
-	if !slices.ContainsFunc(g.cfg.VMs.List(), func(s vmhost.Status) bool { return s.ID == id }) {
+	if !slices.ContainsFunc(g.cfg.VMs.List(), func(s vmspec.Status) bool { return s.ID == id }) {
 		return "", api.Problemf(api.ExitNotFound, "replica %d of %s does not run on this node", use.Slot, spec.Name)
 	}
 	if use.Kind != api.UsePort {

@@ -18,6 +18,7 @@ import (
 	"github.com/formthefog/formation/fogvm/confidential/keyrelay"
 	"github.com/formthefog/formation/fogvm/guestwire"
 	"github.com/formthefog/formation/fogvm/vmhost"
+	"github.com/formthefog/formation/fogvm/vmhost/vmspec"
 	"github.com/formthefog/formation/internal/codes"
 	"github.com/formthefog/formation/store"
 )
@@ -88,9 +89,9 @@ func (r *Reconciler) loadRuntime(ctx context.Context, pack string) (rt runtime, 
 }
 
 // setLaunch makes vm confidential.
-func (r *Reconciler) setLaunch(vm *vmhost.VM, base *store.Base, l custody.Launch, roots custody.Roots) (err error) {
+func (r *Reconciler) setLaunch(vm *vmspec.VM, base *store.Base, l custody.Launch, roots custody.Roots) (err error) {
 	node := r.cfg.Confidential
-	c := &vmhost.Confidential{Simulated: node.TEE == nodelabel.TEESimulated, CBit: node.CBit, ReducedBits: node.ReducedBits, Start: custody.Start{Network: node.Network, Launch: l, Roots: roots}}
+	c := &vmspec.Confidential{Simulated: node.TEE == nodelabel.TEESimulated, CBit: node.CBit, ReducedBits: node.ReducedBits, Start: custody.Start{Network: node.Network, Launch: l, Roots: roots}}
 	if c.Boot, err = custody.BootOf(base, vm.VCPU, c.Simulated); err != nil {
 		return err
 	}
@@ -102,7 +103,7 @@ func (r *Reconciler) setLaunch(vm *vmhost.VM, base *store.Base, l custody.Launch
 }
 
 // makeConfidential completes the result of defineVM for a confidential instance.
-func (r *Reconciler) makeConfidential(ctx context.Context, vm *vmhost.VM, s appspec.Spec, v plan.VM) error {
+func (r *Reconciler) makeConfidential(ctx context.Context, vm *vmspec.VM, s appspec.Spec, v plan.VM) error {
 	rt, err := r.loadRuntime(ctx, vm.Pack)
 	if err != nil {
 		return err
@@ -141,7 +142,7 @@ func nodeSecrets(view *crdt.View, instance string) []crdt.Secret {
 }
 
 // explainKeyWait gives the status of a guest that waits for its key the relay's reason, if it has one.
-func (c *Confidential) explainKeyWait(s vmhost.Status) vmhost.Status {
+func (c *Confidential) explainKeyWait(s vmspec.Status) vmspec.Status {
 	if c != nil && s.Why.Code == codes.AwaitsKey {
 		if reason := c.Relay.Reason(s.ID); reason != "" {
 			s.Reason = guestwire.ClipReason(reason)
@@ -150,7 +151,7 @@ func (c *Confidential) explainKeyWait(s vmhost.Status) vmhost.Status {
 	return s
 }
 
-func (c *Confidential) keeperStatuses() []vmhost.Status {
+func (c *Confidential) keeperStatuses() []vmspec.Status {
 	if c == nil {
 		return nil
 	}
@@ -163,7 +164,7 @@ func keeperID(owner stmt.Key, base cid.Cid) string {
 	return fmt.Sprintf("keys-%x", sum[:10])
 }
 
-func (r *Reconciler) defineKeeper(ctx context.Context, s *appspec.Spec, pack string) (vm vmhost.VM, roots custody.Roots, err error) {
+func (r *Reconciler) defineKeeper(ctx context.Context, s *appspec.Spec, pack string) (vm vmspec.VM, roots custody.Roots, err error) {
 	rt, err := r.loadRuntime(ctx, pack)
 	if guard, has := r.cfg.Content.(PackGuard); has && err == nil {
 		err = guard.CheckUse(ctx, s.Owner, cid.MustParse(pack)) // loadRuntime has parsed it
@@ -174,7 +175,7 @@ func (r *Reconciler) defineKeeper(ctx context.Context, s *appspec.Spec, pack str
 	if err != nil {
 		return vm, nil, err
 	}
-	vm = vmhost.VM{
+	vm = vmspec.VM{
 		ID: keeperID(s.Owner, rt.pack.Base), Incarnation: "keys", OwnerKey: s.Owner.String(), Pack: pack, Run: true,
 		VCPU: custody.KeeperCPUs, MemoryBytes: plan.KeyKeeperMemory, Guest: guestwire.Config{Hostname: "key-keeper"},
 	}
@@ -196,9 +197,9 @@ func (r *Reconciler) syncKeepers(ctx context.Context, w plan.World, planned []pl
 		return nil
 	}
 	var duties []keyrelay.Duty
-	var vms []vmhost.VM
+	var vms []vmspec.VM
 	existing, hasAdded := c.Keepers.List(), false
-	isListed := func(id string) bool { return slices.ContainsFunc(vms, func(vm vmhost.VM) bool { return vm.ID == id }) }
+	isListed := func(id string) bool { return slices.ContainsFunc(vms, func(vm vmspec.VM) bool { return vm.ID == id }) }
 	for _, d := range planned {
 		if r.packs.statusOf([]string{d.Pack})[d.Pack].State != plan.Complete {
 			continue
@@ -210,7 +211,7 @@ func (r *Reconciler) syncKeepers(ctx context.Context, w plan.World, planned []pl
 		}
 		switch {
 		case isListed(vm.ID):
-		case slices.ContainsFunc(existing, func(s vmhost.Status) bool { return s.ID == vm.ID }):
+		case slices.ContainsFunc(existing, func(s vmspec.Status) bool { return s.ID == vm.ID }):
 			vms = append(vms, vm)
 		case !d.HasRoom:
 			vm.ID = ""
@@ -224,7 +225,7 @@ func (r *Reconciler) syncKeepers(ctx context.Context, w plan.World, planned []pl
 	}
 	c.Relay.Set(duties)
 	for _, g := range c.Keepers.ConfidentialGuests() {
-		if !isListed(g.VM.ID) && c.TEE != "" && g.Status.Phase != vmhost.Stopping && r.hasLastKey(w, g.VM) {
+		if !isListed(g.VM.ID) && c.TEE != "" && g.Status.Phase != vmspec.Stopping && r.hasLastKey(w, g.VM) {
 			vms = append(vms, g.VM)
 		}
 	}
@@ -236,7 +237,7 @@ func (r *Reconciler) syncKeepers(ctx context.Context, w plan.World, planned []pl
 
 // hasLastKey reports whether a key keeper without a duty must stay, because its successor lacks one of its keys. The
 // successor is this node's key keeper for a newer base, or else that of another node.
-func (r *Reconciler) hasLastKey(w plan.World, keeper vmhost.VM) bool {
+func (r *Reconciler) hasLastKey(w plan.World, keeper vmspec.VM) bool {
 	relay := r.cfg.Confidential.Relay
 	instances, known := relay.KeysOf(keeper.ID)
 	if !known { // formd has just started

@@ -16,6 +16,7 @@ import (
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/fogvm/guestwire"
 	"github.com/formthefog/formation/fogvm/vmhost"
+	"github.com/formthefog/formation/fogvm/vmhost/vmspec"
 	"github.com/formthefog/formation/internal/codes"
 	"github.com/formthefog/formation/store"
 )
@@ -50,8 +51,8 @@ type Keeper interface {
 
 // VMs runs the VMs of this host. *vmhost.Manager implements it.
 type VMs interface {
-	Sync(ctx context.Context, desired []vmhost.VM) error
-	List() []vmhost.Status
+	Sync(ctx context.Context, desired []vmspec.VM) error
+	List() []vmspec.Status
 	Changed() <-chan struct{}
 	Hold()
 }
@@ -100,7 +101,7 @@ type Config struct {
 	// These are methods of *vmhost.Manager. nil means the method of VMs, if it has one.
 	SetDeletedFunc func(gone func(id, owner string) bool) // without it, the disks of deleted instances stay
 	AsideDisks     func() []vmhost.AsideDisk              // without it, the packs of set-aside disks are collected
-	SetStandbyVMs  func(vms []vmhost.VM)                  // without it, no takeover is prepared
+	SetStandbyVMs  func(vms []vmspec.VM)                  // without it, no takeover is prepared
 
 	// These are methods of *vmhost.Manager too, and may be nil.
 	CheckpointPacks     func() ([]string, error)                // may add other packs to keep; without it, those of checkpoints are collected

@@ -6,7 +6,7 @@ import (
 	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/fogvm/guestwire"
-	"github.com/formthefog/formation/fogvm/vmhost"
+	"github.com/formthefog/formation/fogvm/vmhost/vmspec"
 )
 
 // Plan repeats a decision until the view has its claims. It is reported once, with the name of its
@@ -16,7 +16,7 @@ func TestDecisionsAreReportedOnce(t *testing.T) {
 	owner := stmt.Key{7}
 	r := &Reconciler{
 		cfg:     Config{Decided: func(_ plan.Decision, of Replica) { told = append(told, of) }},
-		applied: map[string]vmDefinition{"i-1": {VM: vmhost.VM{Guest: guestwire.Config{Hostname: "web"}}, Owner: owner}},
+		applied: map[string]vmDefinition{"i-1": {VM: vmspec.VM{Guest: guestwire.Config{Hostname: "web"}}, Owner: owner}},
 	}
 	d := plan.Decision{Slot: plan.Slot{Instance: "i", Slot: 1}, Change: plan.Stopped}
 	for _, decisions := range [][]plan.Decision{{d}, {d}, nil, {d}} {

@@ -10,7 +10,7 @@ import (
 	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/crdt/stmt"
-	"github.com/formthefog/formation/fogvm/vmhost"
+	"github.com/formthefog/formation/fogvm/vmhost/vmspec"
 	"github.com/formthefog/formation/internal/wakeup"
 )
 
@@ -97,6 +97,6 @@ func (r *Reconciler) startEviction(ctx context.Context, id string) context.Cance
 }
 
 // IsActive reports whether a VM, or the one beside it, runs or is about to.
-func IsActive(vm *vmhost.Status) bool {
-	return vm != nil && (vm.Phase != vmhost.Stopped && (vm.Phase != vmhost.Failed || vm.PID != 0) || IsActive(vm.Next))
+func IsActive(vm *vmspec.Status) bool {
+	return vm != nil && (vm.Phase != vmspec.Stopped && (vm.Phase != vmspec.Failed || vm.PID != 0) || IsActive(vm.Next))
 }

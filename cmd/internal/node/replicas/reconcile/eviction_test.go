@@ -10,7 +10,7 @@ import (
 	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/crdt/stmt"
-	"github.com/formthefog/formation/fogvm/vmhost"
+	"github.com/formthefog/formation/fogvm/vmhost/vmspec"
 	"github.com/formthefog/formation/store"
 )
 
@@ -71,7 +71,7 @@ func TestOnlyAProhibitionCutsAStopShort(t *testing.T) {
 				m.rec.Kick()
 				stopsAfter := func(d time.Duration) bool {
 					<-time.After(d)
-					return slices.ContainsFunc(m.vms.List(), func(vm vmhost.Status) bool { return vm.Phase == vmhost.Stopping })
+					return slices.ContainsFunc(m.vms.List(), func(vm vmspec.Status) bool { return vm.Phase == vmspec.Stopping })
 				}
 				if !stopsAfter(evictionGrace - evictionRetry) {
 					t.Fatalf("the guest gets no time to shut down: %+v", m.vms.List())

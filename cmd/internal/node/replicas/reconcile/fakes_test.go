@@ -18,7 +18,7 @@ import (
 
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/stmt"
-	"github.com/formthefog/formation/fogvm/vmhost"
+	"github.com/formthefog/formation/fogvm/vmhost/vmspec"
 	"github.com/formthefog/formation/internal/testing/testwait"
 	"github.com/formthefog/formation/store"
 )
@@ -228,7 +228,7 @@ type counters struct {
 	VMs
 	Liveness
 	steps, syncs atomic.Int64
-	expected     atomic.Pointer[[]vmhost.VM]
+	expected     atomic.Pointer[[]vmspec.VM]
 	syncFails    atomic.Bool
 }
 
@@ -237,7 +237,7 @@ func (c *counters) SetInterest(nodes []stmt.Key) {
 	c.Liveness.SetInterest(nodes)
 }
 
-func (c *counters) Sync(ctx context.Context, desired []vmhost.VM) error {
+func (c *counters) Sync(ctx context.Context, desired []vmspec.VM) error {
 	c.syncs.Add(1)
 	if c.syncFails.Load() {
 		return errSync

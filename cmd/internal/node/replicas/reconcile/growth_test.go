@@ -9,7 +9,7 @@ import (
 
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/appspec"
-	"github.com/formthefog/formation/fogvm/vmhost"
+	"github.com/formthefog/formation/fogvm/vmhost/vmspec"
 	"github.com/formthefog/formation/store"
 )
 
@@ -23,26 +23,26 @@ func TestGrowthWaitsForRoom(t *testing.T) {
 	web := ship(t, m, p, 1)
 	web.waitReady(m, 1)
 	before := m.vms.List()[0]
-	grow := func(o *owner, gib uint64, want func(c crdt.Claim, s vmhost.Status) bool) {
+	grow := func(o *owner, gib uint64, want func(c crdt.Claim, s vmspec.Status) bool) {
 		t.Helper()
 		o.set(m, func(s *appspec.Spec) { s.MemoryBytes = gib << 30 })
 		within(t, 20*time.Second, "the claim", func() error {
 			claims, vms := m.state.View().Claims(o.id), m.vms.List()
-			i := slices.IndexFunc(vms, func(s vmhost.Status) bool { return s.ID == appspec.VMID(o.id, 0) })
+			i := slices.IndexFunc(vms, func(s vmspec.Status) bool { return s.ID == appspec.VMID(o.id, 0) })
 			if len(claims) != 1 || i < 0 || !want(claims[0], vms[i]) {
 				return fmt.Errorf("%+v, %+v", claims, vms)
 			}
 			return nil
 		})
 	}
-	refused := func(c crdt.Claim, _ vmhost.Status) bool {
+	refused := func(c crdt.Claim, _ vmspec.Status) bool {
 		return c.Ready && strings.Contains(c.Reason, "not enough memory free")
 	}
-	grow(web, 9, func(c crdt.Claim, s vmhost.Status) bool {
+	grow(web, 9, func(c crdt.Claim, s vmspec.Status) bool {
 		return refused(c, s) && s.StartedAt.Equal(before.StartedAt) && s.Size.MemoryBytes == 256<<20
 	})
-	has := func(gib uint64) func(c crdt.Claim, s vmhost.Status) bool {
-		return func(c crdt.Claim, s vmhost.Status) bool { return c.Ready && s.Size.MemoryBytes == gib<<30 }
+	has := func(gib uint64) func(c crdt.Claim, s vmspec.Status) bool {
+		return func(c crdt.Claim, s vmspec.Status) bool { return c.Ready && s.Size.MemoryBytes == gib<<30 }
 	}
 	grow(web, 5, has(5))
 	db := &owner{t, web.a, ""}

@@ -19,7 +19,7 @@ import (
 	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/fogvm/guestwire"
-	"github.com/formthefog/formation/fogvm/vmhost"
+	"github.com/formthefog/formation/fogvm/vmhost/vmspec"
 	"github.com/formthefog/formation/internal/panics"
 	"github.com/formthefog/formation/internal/whole"
 )
@@ -88,7 +88,7 @@ func derivesHostKey(w plan.World, vm string) bool {
 // prepareKey makes sure that a new VM has a key. It returns false while the VM must wait for the key
 // of the slot's other VM. An existing VM may have a key of its own, which update reads.
 func (k *hostKeyStore) prepareKey(ctx context.Context, w plan.World, v plan.VM) bool {
-	if v.Instance == "" || derivesHostKey(w, v.ID) || slices.ContainsFunc(k.r.cfg.VMs.List(), func(s vmhost.Status) bool { return s.ID == v.ID }) {
+	if v.Instance == "" || derivesHostKey(w, v.ID) || slices.ContainsFunc(k.r.cfg.VMs.List(), func(s vmspec.Status) bool { return s.ID == v.ID }) {
 		return true
 	}
 	k.mu.Lock()

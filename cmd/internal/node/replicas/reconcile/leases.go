@@ -18,6 +18,7 @@ import (
 	"github.com/formthefog/formation/crdt/lease/leasing"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/fogvm/vmhost"
+	"github.com/formthefog/formation/fogvm/vmhost/vmspec"
 	"github.com/formthefog/formation/internal/boottime"
 	"github.com/formthefog/formation/internal/panics"
 	"github.com/formthefog/formation/internal/wakeup"
@@ -26,7 +27,7 @@ import (
 // FencedVMs controls the VMs that run under leases. *vmhost.Manager implements it.
 type FencedVMs interface {
 	RunUntil(ctx context.Context, id string, until time.Duration) error
-	List() []vmhost.Status
+	List() []vmspec.Status
 }
 
 // LeasesConfig configures Leases. The fields of the first group are required.
@@ -270,8 +271,8 @@ func (l *Leases) stepLeases(ctx context.Context, asks *sync.WaitGroup) {
 	vms := map[string]leasing.VM{}
 	for _, s := range l.cfg.VMs.List() {
 		vms[s.ID] = leasing.VM{
-			IsLeased: s.Fenced, HeldUntil: s.HeldUntil, Stopped: s.Phase == vmhost.Stopped,
-			Lost: s.Phase == vmhost.Failed && s.ShimPID == 0,
+			IsLeased: s.Fenced, HeldUntil: s.HeldUntil, Stopped: s.Phase == vmspec.Stopped,
+			Lost: s.Phase == vmspec.Failed && s.ShimPID == 0,
 		}
 	}
 	l.mu.Lock()

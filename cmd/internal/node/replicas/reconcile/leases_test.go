@@ -17,7 +17,7 @@ import (
 	"github.com/formthefog/formation/crdt/authors"
 	"github.com/formthefog/formation/crdt/lease"
 	"github.com/formthefog/formation/crdt/stmt"
-	"github.com/formthefog/formation/fogvm/vmhost"
+	"github.com/formthefog/formation/fogvm/vmhost/vmspec"
 	"github.com/formthefog/formation/internal/boottime"
 	"github.com/formthefog/formation/internal/testing/golden"
 	"github.com/formthefog/formation/store"
@@ -137,7 +137,7 @@ func TestFence(t *testing.T) {
 	first.end.setCut(true)
 	within(t, 30*time.Second, "the cut-off VM pauses", func() error {
 		for _, s := range first.vms.List() {
-			if s.Ready || s.Phase != vmhost.Unhealthy {
+			if s.Ready || s.Phase != vmspec.Unhealthy {
 				return fmt.Errorf("%+v", s)
 			}
 		}
@@ -249,7 +249,7 @@ func TestStopMinority(t *testing.T) {
 	first.end.setCut(true)
 	within(t, 60*time.Second, "the minority stops", func() error {
 		vms := first.vms.List()
-		if len(vms) != 1 || vms[0].Phase != vmhost.Stopped {
+		if len(vms) != 1 || vms[0].Phase != vmspec.Stopped {
 			return fmt.Errorf("%+v", vms)
 		}
 		for _, c := range first.state.View().ClaimsBy(first.key) {
@@ -474,7 +474,7 @@ func TestStopMinorityWhileNothingIsDecided(t *testing.T) {
 		holder.rec.Kick()
 		for _, s := range holder.vms.List() {
 			switch {
-			case s.ID == appspec.VMID(f.id, 0) && s.Phase != vmhost.Stopped:
+			case s.ID == appspec.VMID(f.id, 0) && s.Phase != vmspec.Stopped:
 				return fmt.Errorf("%v: %+v", advanced, s)
 			case s.ID != appspec.VMID(f.id, 0) && !s.Ready:
 				t.Fatalf("an unrelated VM is no longer ready: %+v", s)

@@ -11,7 +11,7 @@ import (
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/fogvm/guestwire"
 	"github.com/formthefog/formation/fogvm/guestwire/meshaddr"
-	"github.com/formthefog/formation/fogvm/vmhost"
+	"github.com/formthefog/formation/fogvm/vmhost/vmspec"
 	"github.com/formthefog/formation/wg"
 )
 
@@ -57,7 +57,7 @@ func (r *Reconciler) addressClaims(view *crdt.View, w plan.World, claims []crdt.
 }
 
 // addSlotIdentity gives a VM the SSH host key and the mesh addresses of its slot.
-func (r *Reconciler) addSlotIdentity(vm *vmhost.VM) {
+func (r *Reconciler) addSlotIdentity(vm *vmspec.VM) {
 	vm.Guest.SSHHostKeySeed = r.hostKeys.seedOf(vm.ID)
 	if home, ok := r.ownHomes[vm.ID]; ok && vm.Guest.Mesh != nil {
 		mesh := *vm.Guest.Mesh // the last definition shares it

@@ -10,6 +10,7 @@ import (
 	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/fogvm/vmhost"
+	"github.com/formthefog/formation/fogvm/vmhost/vmspec"
 )
 
 // A node gives a set-aside disk back to the VM that asks for its name. That is right for a rollback,
@@ -28,7 +29,7 @@ func (r *Reconciler) renameOutdatedDisks(w plan.World) {
 		s, found := view.Instance(d.VM[:cut])
 		slot, err := strconv.Atoi(d.VM[min(cut+1, len(d.VM)):])
 		// A VM that is here gets another disk only because its owner has asked for that one.
-		if !found || err != nil || slices.ContainsFunc(vms, func(vm vmhost.Status) bool { return vm.ID == d.VM }) {
+		if !found || err != nil || slices.ContainsFunc(vms, func(vm vmspec.Status) bool { return vm.ID == d.VM }) {
 			return false
 		}
 		return slices.ContainsFunc(view.Claims(s.ID), func(c crdt.Claim) bool {

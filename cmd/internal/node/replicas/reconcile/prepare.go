@@ -6,7 +6,7 @@ import (
 
 	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/place/plan"
-	"github.com/formthefog/formation/fogvm/vmhost"
+	"github.com/formthefog/formation/fogvm/vmhost/vmspec"
 )
 
 // releaseKey identifies the inputs of a VM's definition.
@@ -21,8 +21,8 @@ func (r *Reconciler) prepareSpares(ctx context.Context, w plan.World, spare []st
 	if r.cfg.SetStandbyVMs == nil {
 		return
 	}
-	var vms []vmhost.VM
-	expected := map[releaseKey]vmhost.VM{}
+	var vms []vmspec.VM
+	expected := map[releaseKey]vmspec.VM{}
 	for i := range w.Instances {
 		s := &w.Instances[i]
 		if _, next := slices.BinarySearch(spare, s.ID); !next || s.IsConfidential() || r.packs.statusOf([]string{s.Pack})[s.Pack].State != plan.Complete {

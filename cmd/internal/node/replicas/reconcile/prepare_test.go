@@ -7,11 +7,11 @@ import (
 	"time"
 
 	"github.com/formthefog/formation/crdt/appspec"
-	"github.com/formthefog/formation/fogvm/vmhost"
+	"github.com/formthefog/formation/fogvm/vmhost/vmspec"
 	"github.com/formthefog/formation/store"
 )
 
-func (c countedVMs) SetStandbyVMs(vms []vmhost.VM) { c.expected.Store(&vms) }
+func (c countedVMs) SetStandbyVMs(vms []vmspec.VM) { c.expected.Store(&vms) }
 
 func TestSpareNodePreparesItsVM(t *testing.T) {
 	h, l := newHub(), newLibrary()
@@ -21,7 +21,7 @@ func TestSpareNodePreparesItsVM(t *testing.T) {
 	if o.waitReady(ms[0], 1)[0] != ms[0].key {
 		slices.Reverse(ms)
 	}
-	var expected vmhost.VM
+	var expected vmspec.VM
 	within(t, 20*time.Second, "the spare node prepares the VM", func() error {
 		vms := ms[1].counted.expected.Load()
 		if vms == nil || len(*vms) != 1 {

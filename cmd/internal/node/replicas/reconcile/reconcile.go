@@ -40,6 +40,7 @@ import (
 	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/fogvm/vmhost"
+	"github.com/formthefog/formation/fogvm/vmhost/vmspec"
 	"github.com/formthefog/formation/internal/boottime"
 	"github.com/formthefog/formation/internal/lists"
 	"github.com/formthefog/formation/internal/wakeup"
@@ -75,7 +76,7 @@ type Reconciler struct {
 	timers     plan.Timers
 	served     []string                 // instances that the last plan claims or stands by for
 	spare      []string                 // instances whose pack the last plan keeps for a takeover
-	expected   map[releaseKey]vmhost.VM // as last passed to the VM manager
+	expected   map[releaseKey]vmspec.VM // as last passed to the VM manager
 	wokeAt     time.Duration            // the last wake from sleep that the loop has handled
 	lastRecord string                   // the last published node record, as text
 	decided    []plan.Decision          // of the last step whose claims were published
@@ -335,9 +336,9 @@ func (r *Reconciler) shutDownAfterRemoval(ctx context.Context) error {
 	}
 	r.cfg.Leases.Want(nil) // each lease is renewed until its VM has stopped
 	r.wantCopies(nil)      // and each running VM keeps its standbys
-	var stopped []vmhost.VM
+	var stopped []vmspec.VM
 	for _, s := range r.cfg.VMs.List() {
-		stopped = append(stopped, vmhost.VM{ID: s.ID, Incarnation: s.Incarnation, Restart: s.Restart})
+		stopped = append(stopped, vmspec.VM{ID: s.ID, Incarnation: s.Incarnation, Restart: s.Restart})
 	}
 	if err := errors.Join(r.cfg.VMs.Sync(ctx, stopped), r.syncKeepers(ctx, plan.World{}, nil)); err != nil && ctx.Err() == nil {
 		return fmt.Errorf("shut down the VMs after this node was removed from the network: %w", err)

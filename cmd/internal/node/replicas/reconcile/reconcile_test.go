@@ -25,6 +25,7 @@ import (
 	"github.com/formthefog/formation/crdt/statesync"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/fogvm/vmhost"
+	"github.com/formthefog/formation/fogvm/vmhost/vmspec"
 	"github.com/formthefog/formation/internal/boottime"
 	"github.com/formthefog/formation/internal/testing/golden"
 	"github.com/formthefog/formation/store"
@@ -96,7 +97,7 @@ func (m *machine) start() {
 	})
 	must(err)
 	m.gate = &gate{State: m.state, late: m.late}
-	m.fake = &vmhost.Fake{Script: func(vmhost.VM) vmhost.FakeRun {
+	m.fake = &vmhost.Fake{Script: func(vmspec.VM) vmhost.FakeRun {
 		if m.hangs.Load() {
 			return vmhost.FakeRun{Unhealthy: "it hangs"}
 		}

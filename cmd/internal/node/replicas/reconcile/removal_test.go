@@ -8,13 +8,13 @@ import (
 	"time"
 
 	"github.com/formthefog/formation/crdt/stmt"
-	"github.com/formthefog/formation/fogvm/vmhost"
+	"github.com/formthefog/formation/fogvm/vmhost/vmspec"
 	"github.com/formthefog/formation/store"
 )
 
 // shutDown checks that the only VM on m is shut down, with its disk in place.
 func (m *machine) shutDown() error {
-	if list := m.vms.List(); len(list) != 1 || list[0].Phase != vmhost.Stopped || len(m.vms.AsideDisks()) != 0 {
+	if list := m.vms.List(); len(list) != 1 || list[0].Phase != vmspec.Stopped || len(m.vms.AsideDisks()) != 0 {
 		return fmt.Errorf("VMs %+v, disks aside %+v", list, m.vms.AsideDisks())
 	}
 	return nil

@@ -5,7 +5,7 @@ import (
 	"time"
 
 	"github.com/formthefog/formation/fogvm/guestwire"
-	"github.com/formthefog/formation/fogvm/vmhost"
+	"github.com/formthefog/formation/fogvm/vmhost/vmspec"
 )
 
 func TestOnlyKeepAllowsALongStop(t *testing.T) {
@@ -20,7 +20,7 @@ func TestOnlyKeepAllowsALongStop(t *testing.T) {
 		{"stop-minority", "", 300, 10, 0},
 		{"fence", "", 3, 3, 0},
 	} {
-		vm := vmhost.VM{Guest: guestwire.Config{Init: c.init, Entrypoint: []string{"app"}}}
+		vm := vmspec.VM{Guest: guestwire.Config{Init: c.init, Entrypoint: []string{"app"}}}
 		vm.Guest.StopTimeout = c.asked
 		setStopTimeout(&vm, c.partition)
 		if vm.Guest.StopTimeout != c.granted || vm.StopTimeout != c.vm {

@@ -11,7 +11,7 @@ import (
 
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/stmt"
-	"github.com/formthefog/formation/fogvm/vmhost"
+	"github.com/formthefog/formation/fogvm/vmhost/vmspec"
 	"github.com/formthefog/formation/internal/boottime"
 )
 
@@ -67,10 +67,10 @@ func (v *heldVM) Pause(context.Context, string) error {
 	return nil
 }
 
-func (v *heldVM) List() []vmhost.Status {
+func (v *heldVM) List() []vmspec.Status {
 	v.mu.Lock()
 	defer v.mu.Unlock()
-	return []vmhost.Status{{ID: "web-0", Fenced: true, ShimPID: 1, HeldUntil: v.until}}
+	return []vmspec.Status{{ID: "web-0", Fenced: true, ShimPID: 1, HeldUntil: v.until}}
 }
 
 // A node that yields to a twin pauses its fenced VMs without waiting for their leases to end.

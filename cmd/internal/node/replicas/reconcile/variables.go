@@ -8,7 +8,7 @@ import (
 	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/crdt/variable"
 	"github.com/formthefog/formation/fogvm/guestwire/guestconfig"
-	"github.com/formthefog/formation/fogvm/vmhost"
+	"github.com/formthefog/formation/fogvm/vmhost/vmspec"
 )
 
 // Variables has the keys of sealed variables. *variablekeys.Store implements it.
@@ -19,7 +19,7 @@ type Variables interface {
 }
 
 // defineOpenedVM is defineVM with the values of sealed variables. A confidential guest opens its own.
-func (r *Reconciler) defineOpenedVM(ctx context.Context, s *appspec.Spec, v plan.VM) (vmhost.VM, error) {
+func (r *Reconciler) defineOpenedVM(ctx context.Context, s *appspec.Spec, v plan.VM) (vmspec.VM, error) {
 	vm, err := defineVM(ctx, r.cfg.Content, &r.roots, s, v)
 	if err != nil {
 		return vm, err

@@ -25,7 +25,7 @@ import (
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/fogvm/guestwire"
 	"github.com/formthefog/formation/fogvm/guestwire/guestconfig"
-	"github.com/formthefog/formation/fogvm/vmhost"
+	"github.com/formthefog/formation/fogvm/vmhost/vmspec"
 	"github.com/formthefog/formation/internal/codes"
 	"github.com/formthefog/formation/internal/idle"
 	"github.com/formthefog/formation/internal/jsonfile"
@@ -96,13 +96,13 @@ func (r *Reconciler) publicVMStatus() map[string]plan.VMStatus {
 }
 
 // unsetSecrets returns those that a held VM still lacks. Its guest names all that it was started for.
-func unsetSecrets(vm vmhost.VM) []string {
+func unsetSecrets(vm vmspec.VM) []string {
 	return slices.DeleteFunc(slices.Clone(vm.MissingSecrets), func(name string) bool {
 		return slices.ContainsFunc(vm.Secrets, func(s guestwire.Secret) bool { return name == s.Name || name == run.NeededSecret(s.Name, s.Env) })
 	})
 }
 
-func planStatusOf(s vmhost.Status) plan.VMStatus {
+func planStatusOf(s vmspec.Status) plan.VMStatus {
 	vm := plan.VMStatus{
 		Incarnation: s.Incarnation, Restart: s.Restart, Settings: s.Settings, Phase: plan.VMPhase(s.Phase), Ready: s.Ready,
 		Booted: !s.AgentAt.IsZero(), Asleep: s.Asleep, WokenBy: s.WokenBy,
@@ -131,7 +131,7 @@ func (r *Reconciler) syncVMs(ctx context.Context, w plan.World, want []plan.VM) 
 	before := maps.Clone(r.applied)
 	r.mu.Unlock()
 	r.roots.beginStep(r.packs)
-	desired, applied := make([]vmhost.VM, 0, len(want)), map[string]vmDefinition{}
+	desired, applied := make([]vmspec.VM, 0, len(want)), map[string]vmDefinition{}
 	broken := map[string]definitionError{}
 	for _, v := range want {
 		s := findSpec(w, v.Instance)
@@ -221,7 +221,7 @@ func isTaskVM(w plan.World, vm, owner string) bool {
 }
 
 // defineReplicaVM is defineVM for a VM of this node. s is the instance's current spec, or nil.
-func (r *Reconciler) defineReplicaVM(ctx context.Context, s *appspec.Spec, v plan.VM) (vmhost.VM, error) {
+func (r *Reconciler) defineReplicaVM(ctx context.Context, s *appspec.Spec, v plan.VM) (vmspec.VM, error) {
 	if v.Previous {
 		previous, _ := s.Previous()
 		s = &previous
@@ -268,7 +268,7 @@ func (r *Reconciler) completeVM(vm *vmDefinition, s *appspec.Spec, v plan.VM) {
 // vmDefinition is a VM as it was last defined, with its instance's owner. The state no longer has
 // the owner once the instance is deleted. Owner is zero if unknown.
 type vmDefinition struct {
-	vmhost.VM
+	vmspec.VM
 	Owner stmt.Key `json:"owner,omitzero"`
 }
 
@@ -281,34 +281,34 @@ type definitionError struct {
 
 // defineVM builds a VM from a spec and its pack. It uses the size that placement counted, and
 // ignores the pack's own.
-func defineVM(ctx context.Context, content Content, cache *rootCache, s *appspec.Spec, v plan.VM) (vmhost.VM, error) {
+func defineVM(ctx context.Context, content Content, cache *rootCache, s *appspec.Spec, v plan.VM) (vmspec.VM, error) {
 	if s == nil {
-		return vmhost.VM{}, fmt.Errorf("instance %s is unknown", v.Instance)
+		return vmspec.VM{}, fmt.Errorf("instance %s is unknown", v.Instance)
 	}
 	c, err := cid.Decode(v.Pack)
 	if err != nil {
-		return vmhost.VM{}, fmt.Errorf("pack %q: %w", v.Pack, err)
+		return vmspec.VM{}, fmt.Errorf("pack %q: %w", v.Pack, err)
 	}
 	roots, err := cache.load(ctx, content, c)
 	if err != nil {
-		return vmhost.VM{}, err
+		return vmspec.VM{}, err
 	}
 	if guard, has := content.(PackGuard); has {
 		if err := guard.CheckUse(ctx, s.Owner, c); err != nil {
-			return vmhost.VM{}, fmt.Errorf("pack %s: %w", c, err)
+			return vmspec.VM{}, fmt.Errorf("pack %s: %w", c, err)
 		}
 	}
 	root, base := roots.pack, roots.base
 	if err := checkProtection(s, root); err != nil {
-		return vmhost.VM{}, err
+		return vmspec.VM{}, err
 	}
 	config := guestconfig.Of(s, root, v.Slot.Slot)
 	root = guestconfig.Pack(s, root)
 	size, volumes := place.Need(*s), root.Run.VolumeBytes()
-	if size.Disk < volumes+vmhost.MinDisk {
-		return vmhost.VM{}, fmt.Errorf("its disk has %d MiB, and the volumes of its pack alone take %d; ship it again with a newer version of form", size.Disk>>20, volumes>>20)
+	if size.Disk < volumes+vmspec.MinDisk {
+		return vmspec.VM{}, fmt.Errorf("its disk has %d MiB, and the volumes of its pack alone take %d; ship it again with a newer version of form", size.Disk>>20, volumes>>20)
 	}
-	vm := vmhost.VM{
+	vm := vmspec.VM{
 		ID: v.ID, Incarnation: v.Incarnation, Pack: v.Pack, Run: v.Run, Restart: v.Restart, Fenced: v.Fenced, Copied: v.Copied,
 		VCPU: size.CPUs, MemoryBytes: size.Memory, BorrowedBytes: s.BorrowedMemory(), DiskBytes: size.Disk - volumes, VolumeBytes: volumes,
 		Settings: plan.SettingsToken(s), Guest: config, Fence: s.EnforcedFence(), NeedsRestore: v.NeedsRestore, KernelVersion: base.KernelPackageVersion(),
@@ -320,10 +320,10 @@ func defineVM(ctx context.Context, content Content, cache *rootCache, s *appspec
 	// Under the other contracts, another node would take a stopped replica over.
 	vm.MayPowerOff = vm.Guest.Init == guestwire.InitSystemd && len(vm.Guest.Entrypoint) == 0 && cmp.Or(s.Partition, appspec.PartitionKeep) == appspec.PartitionKeep
 	if vm.Kernel, err = content.Path(base.Kernel); err != nil {
-		return vmhost.VM{}, fmt.Errorf("kernel: %w", err)
+		return vmspec.VM{}, fmt.Errorf("kernel: %w", err)
 	}
 	if vm.Initrd, err = content.Path(base.Initrd); err != nil {
-		return vmhost.VM{}, fmt.Errorf("initrd: %w", err)
+		return vmspec.VM{}, fmt.Errorf("initrd: %w", err)
 	}
 	lowers := slices.Clone(root.Layers) // topmost first
 	if base.Modules.Root.Defined() {
@@ -332,7 +332,7 @@ func defineVM(ctx context.Context, content Content, cache *rootCache, s *appspec
 	for _, e := range append(lowers, base.Rootfs) {
 		p, err := content.Path(e)
 		if err != nil {
-			return vmhost.VM{}, fmt.Errorf("%s image: %w", e.Kind, err)
+			return vmspec.VM{}, fmt.Errorf("%s image: %w", e.Kind, err)
 		}
 		vm.Lowers = append(vm.Lowers, p)
 	}
@@ -349,7 +349,7 @@ const keepStopTimeout = 2 * time.Minute
 // setStopTimeout gives a VM the time that its programs may take to stop, and a minute for the rest
 // of the shutdown. The contracts other than "keep" promise when a replica has stopped
 // (docs/explanation/partitions.md), so there the node's short default applies, whatever the pack asks for.
-func setStopTimeout(vm *vmhost.VM, partition string) {
+func setStopTimeout(vm *vmspec.VM, partition string) {
 	own := time.Duration(vm.Guest.StopTimeout) * time.Second
 	switch {
 	case partition != "" && partition != appspec.PartitionKeep:

@@ -17,6 +17,7 @@ import (
 	"github.com/formthefog/formation/crdt/statesync"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/fogvm/vmhost"
+	"github.com/formthefog/formation/fogvm/vmhost/vmspec"
 	"github.com/formthefog/formation/p2p"
 	"github.com/formthefog/formation/wg/ingress"
 )
@@ -38,7 +39,7 @@ type Config struct {
 	World          func(*crdt.View) plan.World
 	PublicURLs     func(v *crdt.View, id string) []api.PublicURL
 	Capacity       func() api.Capacity
-	VMs            func() []vmhost.Status
+	VMs            func() []vmspec.Status
 	Leases         func() reconcile.LeaseStats
 	Backups        func(instance string) []api.BackupStatus
 	Jobs           func() runner.Stats

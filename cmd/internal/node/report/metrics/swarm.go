@@ -3,7 +3,7 @@ package metrics
 import (
 	"github.com/formthefog/formation/cmd/internal/protocol/api"
 	"github.com/formthefog/formation/crdt/stmt"
-	"github.com/formthefog/formation/fogvm/vmhost"
+	"github.com/formthefog/formation/fogvm/vmhost/vmspec"
 	"github.com/formthefog/formation/internal/panics"
 )
 
@@ -98,7 +98,7 @@ func newSwarmCollector(cfg Config) *collector {
 		}
 		sendEach(gauge, "instances", status)
 		phases := map[string]int{}
-		for _, p := range []vmhost.Phase{vmhost.Launching, vmhost.Running, vmhost.Unhealthy, vmhost.Stopping, vmhost.Stopped, vmhost.Failed} {
+		for _, p := range []vmspec.Phase{vmspec.Launching, vmspec.Running, vmspec.Unhealthy, vmspec.Stopping, vmspec.Stopped, vmspec.Failed} {
 			phases[string(p)] = 0
 		}
 		for _, vm := range cfg.VMs() {

@@ -34,6 +34,7 @@ import (
 	"github.com/formthefog/formation/fogvm/confidential/custody"
 	"github.com/formthefog/formation/fogvm/confidential/keyrelay"
 	"github.com/formthefog/formation/fogvm/vmhost"
+	"github.com/formthefog/formation/fogvm/vmhost/vmspec"
 	"github.com/formthefog/formation/internal/wakeup"
 	"github.com/formthefog/formation/store"
 )
@@ -160,7 +161,7 @@ func (k *Keys) listGuests() (out []keyrelay.Guest) {
 		for _, g := range m.ConfidentialGuests() {
 			out = append(out, keyrelay.Guest{
 				ID: g.VM.ID, Boot: g.Status.AgentAt.UnixNano(), Start: g.VM.Confidential.Start,
-				Stage: fmt.Sprint(g.Status.Phase, g.Status.Why.Code), Stopping: g.Status.Phase == vmhost.Stopping,
+				Stage: fmt.Sprint(g.Status.Phase, g.Status.Why.Code), Stopping: g.Status.Phase == vmspec.Stopping,
 				Call: func(ctx context.Context, call custody.Call) (custody.Reply, error) {
 					return m.CallGuest(ctx, g.VM.ID, g.Status.AgentAt, call)
 				},
@@ -280,7 +281,7 @@ func (k *Keys) Check() api.Check {
 		return c
 	}
 	for _, s := range k.keepers.List() {
-		if s.Phase == vmhost.Failed {
+		if s.Phase == vmspec.Failed {
 			c.State, c.Detail, c.Fix = "warn", c.Detail+"; a key keeper fails: "+s.Reason, "see "+filepath.Join(k.cfg.VMConfig.Dir, vmhost.KeyKeepersDir, s.ID, "shim.log")
 		}
 	}

@@ -14,7 +14,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/protocol/api"
 	"github.com/formthefog/formation/cmd/internal/protocol/rootkey"
 	"github.com/formthefog/formation/crdt/statesync"
-	"github.com/formthefog/formation/fogvm/vmhost"
+	"github.com/formthefog/formation/fogvm/vmhost/vmspec"
 	"github.com/formthefog/formation/store"
 )
 
@@ -36,7 +36,7 @@ type Config struct {
 	Refusals   *refusals.List
 	Reconciler Reconciler
 	Events     *events.Recorder
-	VMs        func() []vmhost.Status
+	VMs        func() []vmspec.Status
 	Addrs      func() []string // for tickets
 	ShutDown   func(context.Context, api.ShutdownRequest) (api.Shutdown, error)
 	Now        func() time.Time

@@ -16,7 +16,7 @@ import (
 	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/nodelabel"
 	"github.com/formthefog/formation/crdt/stmt"
-	"github.com/formthefog/formation/fogvm/vmhost"
+	"github.com/formthefog/formation/fogvm/vmhost/vmspec"
 	"github.com/formthefog/formation/internal/lists"
 	"github.com/formthefog/formation/internal/wakeup"
 )
@@ -68,7 +68,7 @@ func (o *Service) Refuse(ctx context.Context, r api.RefuseRequest) (done api.Ref
 	return done, err
 }
 
-func (o *Service) replicaOf(vm vmhost.Status) reconcile.Replica {
+func (o *Service) replicaOf(vm vmspec.Status) reconcile.Replica {
 	replica := o.cfg.Reconciler.ReplicaOf(vm.ID)
 	if owner, err := stmt.ParseKey(vm.OwnerKey); err == nil && replica.Owner.IsZero() {
 		replica.Owner, replica.Name = owner, vm.Hostname

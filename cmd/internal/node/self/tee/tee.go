@@ -20,7 +20,7 @@ import (
 	"github.com/formthefog/formation/fogvm/confidential/attest/hardware"
 	"github.com/formthefog/formation/fogvm/confidential/attest/simulated"
 	"github.com/formthefog/formation/fogvm/confidential/custody"
-	"github.com/formthefog/formation/fogvm/vmhost"
+	"github.com/formthefog/formation/fogvm/vmhost/vmspec"
 	"github.com/formthefog/formation/internal/whole"
 )
 
@@ -92,7 +92,7 @@ func NewAttester(dir, service string) *Attester {
 }
 
 // Attest returns the hardware's evidence for a guest that was launched as c says.
-func (a *Attester) Attest(ctx context.Context, c *vmhost.Confidential, e custody.Evidence) (attest.Evidence, error) {
+func (a *Attester) Attest(ctx context.Context, c *vmspec.Confidential, e custody.Evidence) (attest.Evidence, error) {
 	if !c.Simulated {
 		certificates, err := a.Cache.Certificates(ctx, e.Report)
 		return attest.Evidence{Report: e.Report, Certificates: certificates}, err

@@ -21,7 +21,7 @@ import (
 	"github.com/formthefog/formation/fogvm/confidential/attest/hardware"
 	"github.com/formthefog/formation/fogvm/confidential/custody"
 	"github.com/formthefog/formation/fogvm/confidential/custody/custodytest"
-	"github.com/formthefog/formation/fogvm/vmhost"
+	"github.com/formthefog/formation/fogvm/vmhost/vmspec"
 	"github.com/formthefog/formation/store/run"
 )
 
@@ -67,7 +67,7 @@ func offline(t *testing.T, dir string) *Attester {
 func TestTheSimulatedChipAttestsTheLaunchAndOutlastsARestart(t *testing.T) {
 	w, dir := custodytest.New(t, run.ConfidentialOn), filepath.Join(t.TempDir(), "tee")
 	host, guest := w.ReplicaHost("n1", 0), custody.Evidence{GuestKey: custodytest.Key("guest")}
-	launch := &vmhost.Confidential{Simulated: true, Boot: host.Boot, Start: host.Start}
+	launch := &vmspec.Confidential{Simulated: true, Boot: host.Boot, Start: host.Start}
 	measurement, err := host.Boot.Measurement()
 	w.Must(err)
 	var chips [][]byte
@@ -113,7 +113,7 @@ func TestRealEvidenceGetsItsCertificateFromTheMirrorOnce(t *testing.T) {
 	a := NewAttester(t.TempDir(), mirror.URL+"/amd/")
 	a.Cache.Chain = guest.Certificates[1:]
 	for range 2 {
-		e, err := a.Attest(t.Context(), &vmhost.Confidential{}, custody.Evidence{Endorsement: custody.Endorsement{Report: guest.Report}})
+		e, err := a.Attest(t.Context(), &vmspec.Confidential{}, custody.Evidence{Endorsement: custody.Endorsement{Report: guest.Report}})
 		w.Must(err)
 		if !bytes.Equal(e.Report, guest.Report) || !bytes.Equal(e.Certificates[0], guest.Certificates[0]) || asked.Load() != 1 {
 			t.Errorf("other evidence than the guest's, or %d requests", asked.Load())
