@@ -141,7 +141,7 @@ const (
 	OpGrow      = "grow"      // enlarges the disks of the running guest to Grow
 	OpLog       = "log"       // one call of a logged.Remote
 	OpBeginLog  = "begin-log" // begins the log of a VM that has started beside another
-	OpMove      = "move"      // one step of a live move; see fogvm/vmhost/move_protocol.go
+	OpMove      = "move"      // one step of a live move; see package movewire
 	OpUsage     = "usage"     // a line of JSON VMUsage; shims of released versions refuse it
 	OpHeadroom  = "headroom"  // passes Headroom to the guest; shims of released versions refuse it
 	OpMesh      = "mesh"      // the frames of a MeshPort
