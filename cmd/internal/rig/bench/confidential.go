@@ -44,7 +44,7 @@ func (s twinSwarm) shipTwins(ctx context.Context, baseCAR string) error {
 		flags      []string
 	}{
 		{plainTwin, "", nil},
-		{confidentialTwin, "CONFIDENTIAL\n", []string{"--allow-simulated", "--on", s.nodes[0].peer}},
+		{confidentialTwin, "CONFIDENTIAL\n", []string{"--allow-simulated", "--on", s.nodes[0].Peer}},
 	} {
 		pack, err := s.buildApp(ctx, sqliteApp(1)+twin.line)
 		if err != nil {

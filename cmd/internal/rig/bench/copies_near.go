@@ -130,12 +130,12 @@ func (s nearSwarm) stallOfHangs(ctx context.Context) (_ float64, err error) {
 	var stalls []float64
 	for _, standby := range s.nodes[1:] {
 		a.ask("watch", 0)
-		if err := standby.cmd.Process.Signal(syscall.SIGSTOP); err != nil {
+		if err := standby.Process.Signal(syscall.SIGSTOP); err != nil {
 			return 0, err
 		}
 		err := errors.Join(sleepContext(ctx, hangTime), s.nodes[0].awaitCopies(ctx, s.id, 1))
 		stalls = append(stalls, a.ask("unwatch", 2)[1])
-		if err := errors.Join(err, standby.cmd.Process.Signal(syscall.SIGCONT), s.nodes[0].awaitCopies(ctx, s.id, 2)); err != nil {
+		if err := errors.Join(err, standby.Process.Signal(syscall.SIGCONT), s.nodes[0].awaitCopies(ctx, s.id, 2)); err != nil {
 			return 0, err
 		}
 	}
@@ -157,7 +157,7 @@ func (s nearSwarm) pauseOfMoves(ctx context.Context) (float64, error) {
 		if err := a.close(); err != nil {
 			return 0, err
 		}
-		if _, err := s.runForm(ctx, "move", "copied", "--to", to.peer, "--wait", "--timeout", "2m"); err != nil {
+		if _, err := s.runForm(ctx, "move", "copied", "--to", to.Peer, "--wait", "--timeout", "2m"); err != nil {
 			return 0, err
 		}
 		took := time.Since(origin)
@@ -174,6 +174,6 @@ func (s nearSwarm) pauseOfMoves(ctx context.Context) (float64, error) {
 		pauses = append(pauses, max(pause, gaps[0]))
 	}
 	// The other steps expect the guest on the first node.
-	_, err := s.runForm(ctx, "move", "copied", "--to", s.nodes[0].peer, "--wait", "--timeout", "2m")
+	_, err := s.runForm(ctx, "move", "copied", "--to", s.nodes[0].Peer, "--wait", "--timeout", "2m")
 	return median(pauses), err
 }

@@ -70,7 +70,7 @@ func measureRejoins(ctx context.Context, s *swarm, gibibytes int) (_ rejoinCost,
 		received, trafficErr := s.nodes[2].traffic(ctx, "received")
 		vm, statusErr := holder.vmStatus(id)
 		shim, shimErr := statusMiB(vm.ShimPID, "RssAnon")
-		daemon, daemonErr := statusMiB(s.nodes[2].cmd.Process.Pid, "RssAnon")
+		daemon, daemonErr := statusMiB(s.nodes[2].Process.Pid, "RssAnon")
 		if err := errors.Join(trafficErr, statusErr, shimErr, daemonErr); err != nil {
 			return rejoinCost{}, err
 		}

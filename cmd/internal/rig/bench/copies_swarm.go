@@ -1,24 +1,13 @@
 package main
 
 import (
-	"bytes"
 	"context"
 	"errors"
 	"fmt"
-	"io"
-	"net"
-	"net/http"
-	"os"
-	"path/filepath"
 	"slices"
-	"strconv"
-	"strings"
-	"syscall"
 	"time"
 
 	"github.com/formthefog/formation/cmd/internal/protocol/api"
-	"github.com/formthefog/formation/fogvm/vmhost/vmspec"
-	"github.com/formthefog/formation/internal/jsonfile"
 )
 
 // swarm is some daemons with real VMs, and their owner, who talks to the first.
@@ -90,69 +79,12 @@ func (h *vmHost) awaitCopies(ctx context.Context, id string, inStep int) error {
 			return false, err
 		}
 		r := instance.Replicas[0]
-		return r.Node.String() == h.peer && r.Ready && countInStep(r) == inStep, nil
+		return r.Node.String() == h.Peer && r.Ready && countInStep(r) == inStep, nil
 	})
 	if err != nil {
 		return fmt.Errorf("%w; the instance: %+v", err, instance)
 	}
 	return nil
-}
-
-// get returns an answer of the node's API that is not JSON.
-func (d *formd) get(ctx context.Context, path string) ([]byte, error) {
-	client := http.Client{Transport: &http.Transport{DisableKeepAlives: true, DialContext: func(ctx context.Context, _, _ string) (net.Conn, error) {
-		return new(net.Dialer).DialContext(ctx, "unix", d.socket)
-	}}}
-	request, err := http.NewRequestWithContext(ctx, http.MethodGet, "http://localhost"+path, nil)
-	if err != nil {
-		return nil, err
-	}
-	response, err := client.Do(request)
-	if err != nil {
-		return nil, err
-	}
-	defer response.Body.Close()
-	body, err := io.ReadAll(response.Body)
-	if err == nil && response.StatusCode != http.StatusOK {
-		err = fmt.Errorf("GET %s: %s: %s", path, response.Status, body)
-	}
-	return body, err
-}
-
-// trafficLag is how long libp2p may take to add bytes to its totals.
-const trafficLag = 2 * time.Second
-
-// traffic returns the bytes that the node has "sent" or "received" on all its streams until now.
-func (d *formd) traffic(ctx context.Context, direction string) (float64, error) {
-	if err := sleepContext(ctx, trafficLag); err != nil {
-		return 0, err
-	}
-	text, err := d.get(ctx, "/metrics")
-	if err != nil {
-		return 0, err
-	}
-	name := "formd_network_" + direction + "_bytes_total"
-	for line := range strings.Lines(string(text)) {
-		if value, ok := strings.CutPrefix(line, name+" "); ok {
-			return strconv.ParseFloat(strings.TrimSpace(value), 64)
-		}
-	}
-	return 0, fmt.Errorf("formd has no metric %s", name)
-}
-
-// crash kills the node's formd and its shims. Each QEMU dies with its shim.
-func (h *vmHost) crash() error {
-	err := h.cmd.Process.Kill()
-	states, globErr := filepath.Glob(filepath.Join(h.dir, "vms", "*", "state.json"))
-	for _, path := range states {
-		var s vmspec.Status
-		err = errors.Join(err, jsonfile.Read(path, &s))
-		// The shim may have ended, and another process may have its number.
-		if line, gone := os.ReadFile(fmt.Sprintf("/proc/%d/cmdline", s.ShimPID)); gone == nil && bytes.Contains(line, []byte(h.dir+"/")) {
-			err = errors.Join(err, syscall.Kill(s.ShimPID, syscall.SIGKILL))
-		}
-	}
-	return errors.Join(err, globErr)
 }
 
 // awaitPack waits until every node has the pack, so that no fetch disturbs a measurement.

@@ -50,7 +50,7 @@ func benchTakeoverWithData(ctx context.Context, e *env) (map[string]float64, err
 			if err != nil {
 				return err
 			}
-			took[i], s.api = status.ReadyAt.Sub(killed).Seconds(), "unix://"+successor.socket
+			took[i], s.api = status.ReadyAt.Sub(killed).Seconds(), "unix://"+successor.Socket
 			e.logf("copies: takeover with %d volumes: the VM starts after %.1f s, and is ready after %.1f s", i, status.StartedAt.Sub(killed).Seconds(), took[i])
 		}
 		a = s.openApp(ctx, "copied")

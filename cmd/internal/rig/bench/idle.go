@@ -1,23 +1,16 @@
 package main
 
 import (
-	"bufio"
-	"cmp"
 	"context"
-	"errors"
 	"fmt"
-	"io"
 	"os"
-	"os/exec"
 	"path/filepath"
 	"strconv"
 	"strings"
-	"syscall"
 	"time"
 
 	"github.com/prometheus/procfs"
 
-	"github.com/formthefog/formation/cmd/internal/protocol/api"
 	"github.com/formthefog/formation/internal/wakeup"
 )
 
@@ -33,7 +26,7 @@ func measureIdle(ctx context.Context, e *env) (map[string]float64, error) {
 		return nil, err
 	}
 	e.atEnd(d.terminate)
-	pid := d.cmd.Process.Pid
+	pid := d.Process.Pid
 	if err := sleepContext(ctx, idleSettle); err != nil {
 		return nil, err
 	}
@@ -64,75 +57,6 @@ func sleepContext(ctx context.Context, d time.Duration) error {
 		return ctx.Err()
 	}
 	return nil
-}
-
-// formd is a daemon that a measurement has started.
-type formd struct {
-	cmd     *exec.Cmd
-	program string
-	socket  string
-	client  *api.Client // disturbs a measurement less than a run of form
-	peer    string      // its peer ID
-	log     *os.File
-}
-
-// startFormd runs formd with the data folder dir, and waits for its ready line.
-func startFormd(ctx context.Context, e *env, dir string, args ...string) (*formd, error) {
-	if err := os.MkdirAll(dir, 0o700); err != nil {
-		return nil, err
-	}
-	log, err := os.Create(dir + ".log")
-	if err != nil {
-		return nil, err
-	}
-	d := &formd{program: filepath.Join(e.Bin, "formd"), socket: dir + ".sock", log: log}
-	d.client = api.NewSocketClient(d.socket, nil)
-	ip := "/ip4/" + cmp.Or(e.Address, "127.0.0.1")
-	d.cmd = e.command(ctx, d.program, append([]string{
-		"run", "--data", dir, "--api", "unix://" + d.socket,
-		"--listen", ip + "/tcp/0", "--listen", ip + "/udp/0/quic-v1",
-		"--web", "off", "--metrics", "off", "--no-mdns", "--no-portmap", "--mesh", "off",
-	}, args...)...)
-	d.cmd.Cancel = func() error { return d.cmd.Process.Signal(syscall.SIGTERM) }
-	d.cmd.WaitDelay = 10 * time.Second
-	d.cmd.Stderr, d.cmd.Env = log, append(os.Environ(), e.Environ...)
-	out, err := d.cmd.StdoutPipe()
-	if err != nil {
-		return nil, errors.Join(err, log.Close())
-	}
-	if err := d.cmd.Start(); err != nil {
-		return nil, errors.Join(err, log.Close())
-	}
-	ready := make(chan error, 1)
-	go func() {
-		line, err := bufio.NewReader(out).ReadString('\n')
-		rest, isReady := strings.CutPrefix(line, "ready peer=")
-		if err == nil && !isReady {
-			err = fmt.Errorf("formd's first line is %q", line)
-		}
-		d.peer, _, _ = strings.Cut(rest, " ")
-		ready <- err
-		_, _ = io.Copy(io.Discard, out)
-	}()
-	select {
-	case err = <-ready:
-	case <-time.After(time.Minute):
-		err = errors.New("formd was not ready within a minute")
-	}
-	if err != nil {
-		tail, _ := os.ReadFile(dir + ".log")
-		return nil, errors.Join(fmt.Errorf("%w; its log:\n%s", err, tail), d.terminate())
-	}
-	return d, nil
-}
-
-// terminate sends SIGTERM and waits. It ignores formd's exit status.
-func (d *formd) terminate() error {
-	err := d.cmd.Process.Signal(syscall.SIGTERM)
-	if waitErr := d.cmd.Wait(); waitErr != nil && d.cmd.ProcessState == nil {
-		err = errors.Join(err, waitErr)
-	}
-	return errors.Join(err, d.log.Close())
 }
 
 // cpuTime returns a process's user and system time so far.

@@ -79,7 +79,7 @@ func (s *swarm) measureIdleCost(ctx context.Context, instances int) (idleCost, e
 		all, err := s.nodes[0].client.Instances(ctx, nil)
 		return len(slices.DeleteFunc(all, isUnprotected)) == instances, errors.Join(err, sleepContext(ctx, time.Second))
 	})
-	node, procErr := procfs.NewProc(s.nodes[0].cmd.Process.Pid)
+	node, procErr := procfs.NewProc(s.nodes[0].Process.Pid)
 	if err := errors.Join(err, procErr, sleepContext(ctx, volumesSettle)); err != nil {
 		return idleCost{}, err
 	}

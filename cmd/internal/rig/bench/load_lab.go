@@ -91,7 +91,7 @@ func (l *lab) startVM(ctx context.Context, name string, node int, withVolume boo
 	if err != nil {
 		return nil, err
 	}
-	id, err := l.ship(ctx, pack, name, "--on", l.nodes[node].peer)
+	id, err := l.ship(ctx, pack, name, "--on", l.nodes[node].Peer)
 	if err != nil {
 		return nil, err
 	}
@@ -114,7 +114,7 @@ func (l *lab) startVM(ctx context.Context, name string, node int, withVolume boo
 func (s *swarm) hostTime(work func() error, vms ...*tappedVM) (sum time.Duration, err error) {
 	var pids []int
 	for _, n := range s.nodes {
-		pids = append(pids, n.cmd.Process.Pid)
+		pids = append(pids, n.Process.Pid)
 	}
 	for _, vm := range vms {
 		pids = append(pids, vm.shimPID)

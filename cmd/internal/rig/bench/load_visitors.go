@@ -175,7 +175,7 @@ func (l *lab) openWebSockets(ctx context.Context, values map[string]float64) err
 		})
 	}
 	opening.Wait()
-	memory, err := statusMiB(l.nodes[1].cmd.Process.Pid, "RssAnon")
+	memory, err := statusMiB(l.nodes[1].Process.Pid, "RssAnon")
 	l.e.logf("WebSockets: opened in %v; the ingress has %.0f MiB; first error: %v", time.Since(began), memory, cmp.Or(errs...))
 	visitBlog(200)
 	for _, c := range slices.DeleteFunc(conns, func(c *websocket.Conn) bool { return c == nil }) {

@@ -14,6 +14,7 @@ import (
 
 	"github.com/formthefog/formation/cmd/internal/owner/pack/packer"
 	"github.com/formthefog/formation/cmd/internal/protocol/api"
+	"github.com/formthefog/formation/cmd/internal/rig"
 	"github.com/formthefog/formation/internal/testing/imagetest"
 	"github.com/formthefog/formation/internal/testing/testtier"
 )
@@ -57,7 +58,7 @@ func (r buildRig) onNode(args ...string) (result, builder, talk string) {
 	if m := builderName.FindStringSubmatch(talk); m != nil {
 		builder = m[1]
 	}
-	return lastLine(out), builder, talk
+	return rig.LastLine(out), builder, talk
 }
 
 func (r buildRig) awaitVMs(want int) {
@@ -83,7 +84,7 @@ func TestE2EBuildOnNode(t *testing.T) {
 	}
 	r.here.must("node", "vouch", "berlin")
 	pack, builder, _ := r.onNode("pack", "build", dir)
-	if own := lastLine(r.here.must("pack", "build", dir)); pack != own || builder == "" {
+	if own := rig.LastLine(r.here.must("pack", "build", dir)); pack != own || builder == "" {
 		t.Errorf("the builder %q gives %s, and this machine %s", builder, pack, own)
 	}
 	r.awaitVMs(0)
@@ -101,7 +102,7 @@ func TestE2EBuildOnNodeShipsEverySource(t *testing.T) {
 	ship := func(name, dir string) (builder string) {
 		t.Helper()
 		id, builder, _ := r.onNode("ship", dir, "--name", name, "--replicas", "1", "--wait", "--timeout", "14m")
-		if pack, own := r.here.instance(id).Pack, lastLine(r.here.must("pack", "build", dir, "--name", name)); pack != own {
+		if pack, own := r.here.instance(id).Pack, rig.LastLine(r.here.must("pack", "build", dir, "--name", name)); pack != own {
 			t.Errorf("%s: the node gives %s, and this machine %s\n%s", name, pack, own, r.here.must("pack", "diff", pack, own))
 		}
 		return builder

@@ -14,6 +14,7 @@ import (
 	v1 "github.com/google/go-containerregistry/pkg/v1"
 
 	"github.com/formthefog/formation/cmd/internal/owner/pack/packer"
+	"github.com/formthefog/formation/cmd/internal/rig"
 	"github.com/formthefog/formation/internal/testing/imagetest"
 	"github.com/formthefog/formation/internal/testing/testtier"
 )
@@ -165,7 +166,7 @@ func TestE2ESharedVM(t *testing.T) {
 	expect("I am worker worker-token worker-key default picture", "run", "album-worker", "--", "sh", "-ec", "cat /www/name; echo $TOKEN; cat /run/secrets/key /share/default")
 
 	started := []string{"manage", "exec", "album-web", "--", "cut", "-d", " ", "-f", "22", "/proc/1/stat"}
-	before := lastLine(u.must(started...))
+	before := rig.LastLine(u.must(started...))
 	write("compose.yaml", strings.Replace(albumCompose, "@yearly", "@monthly", 1))
 	u.must("up", "-d", "--profile", "outside")
 	expect("web-who @monthly", "jobs", "album-web")
@@ -226,7 +227,7 @@ func TestE2ERenameInASharedVM(t *testing.T) {
 	up("db", "jobs")
 	up("db", "jobs", "worker")
 	for service, want := range map[string]string{"jobs": "kept", "worker": "none"} {
-		if got := lastLine(u.must("exec", "shop-"+service, "--", "sh", "-c", "cat /note || echo none")); got != want {
+		if got := rig.LastLine(u.must("exec", "shop-"+service, "--", "sh", "-c", "cat /note || echo none")); got != want {
 			t.Errorf("%s has %q, want %q", service, got, want)
 		}
 	}

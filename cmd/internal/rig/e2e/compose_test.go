@@ -17,6 +17,7 @@ import (
 	v1 "github.com/google/go-containerregistry/pkg/v1"
 
 	"github.com/formthefog/formation/cmd/internal/owner/pack/packer"
+	"github.com/formthefog/formation/cmd/internal/rig"
 	"github.com/formthefog/formation/internal/testing/imagetest"
 )
 
@@ -113,7 +114,7 @@ func TestE2ECompose(t *testing.T) {
 
 	write(".env", "PASSWORD=hunter2\nVERSION=2\n")
 	boot := []string{"manage", "exec", "shop-db", "--", "cat", "/proc/sys/kernel/random/boot_id"}
-	firstBoot := lastLine(u.must(boot...))
+	firstBoot := rig.LastLine(u.must(boot...))
 	expect("shop-db: unchanged shop-web: updated", "up", "-d")
 	expect(firstBoot, boot...)
 	awaitPage("2") // through the same forward

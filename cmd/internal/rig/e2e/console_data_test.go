@@ -18,6 +18,7 @@ import (
 
 	"github.com/formthefog/formation/cmd/internal/owner/conn/client"
 	"github.com/formthefog/formation/cmd/internal/owner/data/backups"
+	"github.com/formthefog/formation/cmd/internal/rig"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/internal/testing/browsertest"
 	"github.com/formthefog/formation/internal/testing/imagetest"
@@ -397,7 +398,7 @@ func (r dataRig) trust(t *testing.T, b consoleTab) {
 	b.wantReader("dashboard", "Logs Files Settings")
 	b.wantReader("Members of the network", "Settings")
 	b.wantReader("The place of the backups", "")
-	summary := lastLine(r.me.must("manage", "inspect", "shop"))
+	summary := rig.LastLine(r.me.must("manage", "inspect", "shop"))
 	if !strings.Contains(summary, "berlin") || !strings.Contains(summary, "paris") {
 		t.Errorf("the summary is %q", summary)
 	}
@@ -405,7 +406,7 @@ func (r dataRig) trust(t *testing.T, b consoleTab) {
 	if code != 1 {
 		t.Errorf("form verify exits with %d for a fake VM", code)
 	}
-	b.See(strings.Split(summary, ". ")[0], "named hosts", "only pretends to run it", lastLine(verdict))
+	b.See(strings.Split(summary, ". ")[0], "named hosts", "only pretends to run it", rig.LastLine(verdict))
 	if strings.Contains(b.Text(), "oslo") {
 		t.Errorf("a node that is no host is listed: %s", b.Text())
 	}

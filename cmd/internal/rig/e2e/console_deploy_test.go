@@ -98,7 +98,7 @@ func (d deployTest) shownCommand() (command string) {
 
 // whileDeploying accepts a plan, and calls meanwhile before anything is signed. The node pauses for that time.
 func (d deployTest) whileDeploying(t *testing.T, name string, meanwhile func()) {
-	node := d.me.f.nodes[0].cmd.Process
+	node := d.me.f.nodes[0].Process
 	must(t, node.Signal(syscall.SIGSTOP))
 	defer func() { must(t, node.Signal(syscall.SIGCONT)) }()
 	d.b.Press("Deploy " + name)

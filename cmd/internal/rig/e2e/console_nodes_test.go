@@ -13,6 +13,7 @@ import (
 	"github.com/google/shlex"
 
 	"github.com/formthefog/formation/cmd/internal/protocol/api"
+	"github.com/formthefog/formation/cmd/internal/rig"
 	"github.com/formthefog/formation/internal/testing/browsertest"
 )
 
@@ -110,7 +111,7 @@ func (r *nodesRig) isDraining(t *testing.T, m *member) bool {
 func (r *nodesRig) listNodes(t *testing.T, b consoleTab) {
 	app := t.TempDir()
 	must(t, os.WriteFile(filepath.Join(app, "Formfile"), []byte("NAME web\nMEM 256M\nDISK 1G\nREPLICAS 1\nENTRYPOINT [\"sleep\", \"inf\"]\n"), 0o644))
-	pack := lastLine(r.me.must("pack", "build", app))
+	pack := rig.LastLine(r.me.must("pack", "build", app))
 	r.me.must("ship", pack, "--on", "berlin", "--wait")
 	r.guest.must("ship", pack, "--name", "shop", "--on", "berlin", "--wait")
 

@@ -14,6 +14,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/formthefog/formation/cmd/internal/rig"
 	"github.com/formthefog/formation/sim/proc"
 )
 
@@ -185,7 +186,7 @@ func TestE2EFence(t *testing.T) {
 		}
 	}()
 	begun := time.Now()
-	me.must("ship", lastLine(me.must("pack", "build", app)), "--no-wait")
+	me.must("ship", rig.LastLine(me.must("pack", "build", app)), "--no-wait")
 	next := func(what string, since time.Time, not ...int) (node int) {
 		t.Helper()
 		f.eventually(4*time.Minute, what, func() error {

@@ -14,6 +14,7 @@ import (
 
 	v1 "github.com/google/go-containerregistry/pkg/v1"
 
+	"github.com/formthefog/formation/cmd/internal/rig"
 	"github.com/formthefog/formation/internal/testing/imagetest"
 	"github.com/formthefog/formation/store"
 )
@@ -57,7 +58,7 @@ func TestE2EImages(t *testing.T) {
 		must(t, errors.Join(os.Mkdir(dir, 0o700), imagetest.Save(dir+".tar", name+":1", imagetest.Must(imagetest.Extend(img, edit)))))
 		write("env", "TOKEN=hunter2\n")
 		me.must("ship", dir+".tar", "--name", name, "--replicas", "1", "--env-file", dir+"/env", "--wait", "--timeout", "10m")
-		if page := me.with(request).must("proxy", "--via", "stream", name, port); lastLine(page) != name {
+		if page := me.with(request).must("proxy", "--via", "stream", name, port); rig.LastLine(page) != name {
 			t.Errorf("%s answers %q", name, page)
 		}
 		write("config", fmt.Sprintf("ControlPath %s/master\n%s", dir, me.must("ssh-config", name)))

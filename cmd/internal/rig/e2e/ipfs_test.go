@@ -13,6 +13,7 @@ import (
 	"time"
 
 	"github.com/formthefog/formation/cmd/internal/protocol/api"
+	"github.com/formthefog/formation/cmd/internal/rig"
 	"github.com/formthefog/formation/internal/testing/testtier"
 	"github.com/formthefog/formation/internal/testing/testwait"
 )
@@ -75,18 +76,18 @@ func TestE2EKubo(t *testing.T) {
 	stranger := func() user { return f.user("HOME=" + t.TempDir()) }
 	wantPack := func(u user, want string, args ...string) {
 		t.Helper()
-		if got := lastLine(u.must(args...)); got != want {
+		if got := rig.LastLine(u.must(args...)); got != want {
 			t.Errorf("form %s printed %s, want %s", strings.Join(args, " "), got, want)
 		}
 	}
 	must(t, os.WriteFile(dir+"/.env", []byte("came back\n"), 0o644))
 	must(t, os.WriteFile(dir+"/Formfile", []byte("NAME traveller\nMEM 192M\nREPLICAS 1\nCOPY .env /app/\nENTRYPOINT [\"sleep\", \"1d\"]\n"), 0o644))
-	pack := lastLine(author.must("pack", "build", dir))
+	pack := rig.LastLine(author.must("pack", "build", dir))
 	out, talk, code := author.run("pack", "publish", pack)
 	if code != 0 || !strings.Contains(talk, "anybody can read a published pack: /app/.env") {
 		t.Fatalf("publish: exit %d\n%s", code, talk)
 	}
-	url := lastLine(out)
+	url := rig.LastLine(out)
 	root := url[strings.LastIndex(url, "/")+1:]
 
 	reader := stranger()
@@ -98,7 +99,7 @@ func TestE2EKubo(t *testing.T) {
 	}
 	wantPack(stranger().with(ipfs.must("dag", "export", root)), pack, "pack", "import", "-")
 
-	small, thin := newKubo(t), lastLine(author.must("pack", "export", pack, "--ipfs", "--no-base", "-o", dir+"/thin.car"))
+	small, thin := newKubo(t), rig.LastLine(author.must("pack", "export", pack, "--ipfs", "--no-base", "-o", dir+"/thin.car"))
 	small.must("dag", "import", dir+"/thin.car")
 	small.must("repo", "gc")
 	wantPack(reader.with(small.must("dag", "export", thin)), pack, "pack", "import", "-")
@@ -136,10 +137,10 @@ func TestE2EKuboKeepsThePackages(t *testing.T) {
 		if code != exit || !strings.Contains(strings.Join(strings.Fields(out+talk), " "), text) {
 			t.Fatalf("form %s: exit %d, want %d and %q\n%s%s", strings.Join(args, " "), code, exit, text, out, talk)
 		}
-		return lastLine(out)
+		return rig.LastLine(out)
 	}
 	must(t, os.WriteFile(dir+"/Formfile", []byte("NAME greeter\nINSTALL hello\nENTRYPOINT [\"hello\"]\n"), 0o644))
-	pack := lastLine(author.must("pack", "build", dir))
+	pack := rig.LastLine(author.must("pack", "build", dir))
 	url := want(author, api.ExitOK, "private archive", "pack", "publish", pack)
 	want(stranger(), api.ExitFailed, "form pack publish --packages", "verify", url, "--rebuild", dir)
 	url = want(author, api.ExitOK, "/ipfs/", "pack", "publish", pack, "--packages")

@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/formthefog/formation/cmd/internal/protocol/api"
+	"github.com/formthefog/formation/cmd/internal/rig"
 )
 
 // scheduleLines give an instance a job that waits for a file, and one that runs each minute.
@@ -25,7 +26,7 @@ func (f *fleet) startJobs(t *testing.T, u user, name string) (check func()) {
 	if out, talk, code := u.run("jobs", "run", name, "slow"); code != 143 || !strings.Contains(talk, "timed-out") {
 		t.Errorf("a run over its limit: exit %d: %s%s", code, out, talk)
 	}
-	run := lastLine(u.must("jobs", "run", name, "wait", "--detach"))
+	run := rig.LastLine(u.must("jobs", "run", name, "wait", "--detach"))
 	return func() {
 		u.must("manage", "exec", name, "--", "touch", "/run/go")
 		f.eventually(2*time.Minute, "the runs to end", func() error {

@@ -376,7 +376,7 @@ func TestE2EMCP(t *testing.T) {
 func (f *fleet) killAllBut(spared *member) {
 	for _, m := range f.nodes {
 		select {
-		case <-m.gone:
+		case <-m.Gone:
 		default:
 			if m != spared {
 				m.kill()

@@ -155,12 +155,12 @@ wait`)
 		t.Fatalf("formd guests shutdown: %v: %s", err, out)
 	}
 	check("the shutdown of the host")
-	<-last.gone
+	<-last.Gone
 	last.run()
 
 	holder := f.awaitCopies("server", nil, 2)
-	must(t, holder.cmd.Process.Signal(syscall.SIGTERM))
-	<-holder.gone
+	must(t, holder.Process.Signal(syscall.SIGTERM))
+	<-holder.Gone
 	f.awaitCopies("server", holder, 1)
 	if out := f.as(last).must("manage", "exec", "server", "--", "cat", "/data/stopped"); out != "yes\n" {
 		t.Errorf("the write at the end of the server's program is %q", out)

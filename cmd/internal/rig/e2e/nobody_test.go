@@ -15,6 +15,8 @@ import (
 	"strconv"
 	"strings"
 	"testing"
+
+	"github.com/formthefog/formation/cmd/internal/rig"
 )
 
 // nobodyID is the user and group of nobody.
@@ -67,7 +69,7 @@ func (f *fleet) checkUnprivileged(t *testing.T, u user, to string) {
 		t.Errorf("the session echoed %q, %v", line, err)
 	}
 	// The session is up: form ssh, ssh, form proxy and the agent are running.
-	own := (&member{f: f, dir: u.home}).findProcesses("")
+	own := f.findProcesses(u.home, "")
 	programs := map[string]int{}
 	for _, pid := range own {
 		program, err := os.Readlink(fmt.Sprintf("/proc/%d/exe", pid))
@@ -111,7 +113,7 @@ func hasNoRights(t *testing.T, pid int, u user) {
 	if len(want) > 0 {
 		t.Errorf("the status of process %d lacks %v:\n%s", pid, want, b)
 	}
-	if hasOpenFileIn(strconv.Itoa(pid), "/dev/net/tun") {
+	if rig.HasOpenFile(pid, "/dev/net/tun") {
 		t.Errorf("process %d has /dev/net/tun open", pid)
 	}
 }

@@ -34,7 +34,7 @@ func TestE2EClosedPorts(t *testing.T) {
 		f.eventually(bootTime, "a login attempt while the guest boots", func() error {
 			_, talk, code := me.run("ssh", "root@none", "--", "true")
 			select {
-			case <-node.gone:
+			case <-node.Gone:
 				t.Fatalf("the node exited:\n%s", node.tail())
 			default:
 			}

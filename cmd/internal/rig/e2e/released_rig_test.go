@@ -223,9 +223,9 @@ func (s *releasedSwarm) checkWaysBack(u user) {
 }
 
 func (m *member) terminate() {
-	must(m.f.t, m.cmd.Process.Signal(syscall.SIGTERM))
+	must(m.f.t, m.Process.Signal(syscall.SIGTERM))
 	select {
-	case <-m.gone:
+	case <-m.Gone:
 	case <-time.After(releasedPatience):
 		m.f.t.Fatalf("%s did not exit:\n%s", m.dir, m.tail())
 	}

@@ -15,6 +15,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/owner/app/sites/gather"
 	"github.com/formthefog/formation/cmd/internal/protocol/api"
 	"github.com/formthefog/formation/cmd/internal/protocol/sitepass"
+	"github.com/formthefog/formation/cmd/internal/rig"
 	"github.com/formthefog/formation/internal/testing/testtier"
 )
 
@@ -64,7 +65,7 @@ func TestE2ESiteVisitors(t *testing.T) {
 		}
 	}
 
-	pack := lastLine(me.must("pack", "build", app))
+	pack := rig.LastLine(me.must("pack", "build", app))
 	me.must("ship", pack, "--replicate", "off", "--wait", "--timeout", "5m")
 	awaitSite("web", "", "")
 	started := *me.instance("web").Replicas[0].StartedAt

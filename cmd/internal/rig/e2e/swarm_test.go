@@ -3,26 +3,24 @@
 package e2e
 
 import (
-	"bufio"
-	"bytes"
 	"context"
 	"encoding/json"
 	"errors"
 	"fmt"
-	"net"
 	"os"
 	"os/exec"
 	"path/filepath"
 	"slices"
 	"strconv"
 	"strings"
-	"sync/atomic"
 	"syscall"
 	"testing"
 	"time"
 
 	"github.com/formthefog/formation/cmd/internal/owner/pack/packer"
 	"github.com/formthefog/formation/cmd/internal/protocol/api"
+	"github.com/formthefog/formation/cmd/internal/rig"
+	"github.com/formthefog/formation/internal/lists"
 	"github.com/formthefog/formation/internal/testing/testtier"
 	"github.com/formthefog/formation/internal/testing/testwait"
 	"github.com/formthefog/formation/wg/wgtest"
@@ -45,15 +43,14 @@ type fleet struct {
 
 // member is one formd.
 type member struct {
-	f    *fleet
-	dir  string
-	args []string
-	peer string            // peer ID
-	addr string            // multiaddr
-	at   []string          // listen addresses, which a restart reuses
-	ns   *wgtest.Namespace // nil means the test's namespace
-	cmd  *exec.Cmd
-	gone chan struct{} // closed when the process has ended
+	*rig.Node // the last run; nil before the first
+	f         *fleet
+	dir       string
+	args      []string
+	peer      string            // peer ID
+	addr      string            // multiaddr
+	at        []string          // listen addresses, which a restart reuses
+	ns        *wgtest.Namespace // nil means the test's namespace
 }
 
 // requireEnv returns an environment variable that `make e2e` sets.
@@ -86,12 +83,7 @@ func emptyFleet(t *testing.T) *fleet {
 	}
 	must(t, err)
 	f := &fleet{t: t, bin: requireEnv(t, "FORMATION_BIN"), dir: dir, path: os.Getenv("PATH"), templates: testtier.All()}
-	for _, kv := range os.Environ() {
-		if !strings.HasPrefix(kv, "FORM_") && !strings.HasPrefix(kv, "XDG_") && !strings.HasPrefix(kv, "HOME=") {
-			f.env = append(f.env, kv)
-		}
-	}
-	f.env = append(f.env, "HOME="+f.home(), packer.MirrorsVariable+"="+noRegistry, "FORM_PASSWORD=correct-horse", "XDG_RUNTIME_DIR="+filepath.Join(dir, "run"))
+	f.env = append(rig.OwnerEnv(f.home()), packer.MirrorsVariable+"="+noRegistry, "FORM_PASSWORD=correct-horse", "XDG_RUNTIME_DIR="+filepath.Join(dir, "run"))
 	t.Cleanup(f.stop)
 	return f
 }
@@ -131,117 +123,62 @@ func (m *member) run() {
 func (m *member) launch() error {
 	t := m.f.t
 	t.Helper()
-	args := []string{"run", "--data", filepath.Join(m.dir, "data"), "--api", "unix://" + m.socket(), "--web", "off",
-		"--no-mdns", "--no-portmap", "--mesh", "off", "--stop-vms"}
 	if len(m.at) == 0 {
 		ip := "127.0.0.1"
 		if m.ns != nil {
 			ip = "0.0.0.0"
 		}
-		port := lastingPort(t)
-		m.at = []string{"/ip4/" + ip + "/tcp/" + port, "/ip4/" + ip + "/udp/" + port + "/quic-v1"}
+		m.at = rig.ListenAt(ip, lastingPort(t))
 	}
-	for _, a := range m.at {
-		args = append(args, "--listen", a)
-	}
+	flags := []string{"--stop-vms"}
 	if !m.f.templates {
-		args = append(args, "--vm-templates", "off")
+		flags = append(flags, "--vm-templates", "off")
 	}
 	if d := os.Getenv("FORMATION_DRIVER"); d != "" {
-		args = append(args, "--vm-driver", d)
+		flags = append(flags, "--vm-driver", d)
 	}
-	argv := slices.Concat([]string{filepath.Join(m.f.bin, "formd")}, args, m.args)
-	m.cmd = exec.Command(argv[0], argv[1:]...)
-	if m.ns != nil { // ip execs its command, so the process is formd
-		m.cmd = m.ns.Command(context.Background(), append(wgtest.HideControlSockets(), argv...)...)
+	node, err := rig.StartNode(rig.NodeConfig{
+		Program: filepath.Join(m.f.bin, "formd"), Data: filepath.Join(m.dir, "data"), Socket: m.socket(), Log: filepath.Join(m.dir, "log"),
+		Listen: m.at, Flags: append(flags, m.args...), Command: m.command,
+	})
+	if errors.Is(err, rig.ErrEnded) {
+		return err
 	}
-	m.cmd.Env = append(os.Environ(), "PATH="+m.f.path)
-	m.cmd.SysProcAttr = &syscall.SysProcAttr{Setsid: true}
-	log, err := os.OpenFile(filepath.Join(m.dir, "log"), os.O_CREATE|os.O_APPEND|os.O_WRONLY, 0o600)
-	if err != nil {
-		t.Fatal(err)
-	}
-	defer log.Close()
-	m.cmd.Stderr = log
-	out, err := m.cmd.StdoutPipe()
 	must(t, err)
-	must(t, m.cmd.Start())
-	m.gone = make(chan struct{})
-	ready := make(chan string, 1)
-	go func() {
-		defer close(m.gone)
-		sc := bufio.NewScanner(out)
-		for sc.Scan() {
-			if strings.HasPrefix(sc.Text(), "ready ") {
-				ready <- sc.Text()
-			}
-		}
-		_ = m.cmd.Wait() // the test itself ends it
-	}()
-	select {
-	case line := <-ready:
-		for _, w := range strings.Fields(line) {
-			if v, ok := strings.CutPrefix(w, "peer="); ok {
-				m.peer = v
-			}
-			if v, ok := strings.CutPrefix(w, "listen="); ok {
-				m.at = nil
-				for _, a := range strings.Split(v, ",") {
-					m.at = append(m.at, strings.TrimSuffix(a, "/p2p/"+m.peer))
-				}
-				m.addr, _, _ = strings.Cut(v, ",")
-			}
-		}
-	case <-m.gone:
-		return fmt.Errorf("formd of %s ended before it was ready:\n%s", m.dir, m.tail())
-	case <-time.After(2 * time.Minute):
-		t.Fatalf("formd of %s was not ready within 2 minutes:\n%s", m.dir, m.tail())
-	}
+	m.Node, m.peer, m.addr = node, node.Peer, node.Addrs[0]
+	m.at = lists.Map(node.Addrs, func(a string) string { return strings.TrimSuffix(a, "/p2p/"+node.Peer) })
 	return nil
 }
 
-var portsTried atomic.Int32
-
-// lastingPort returns a free port below those that Linux gives to outgoing connections. So none of them
-// takes it while its node is down.
-func lastingPort(t *testing.T) string {
-	const first, count = 20_000, 12_000
-	for range count {
-		port := strconv.Itoa(first + (os.Getpid()*499+int(portsTried.Add(1)))%count)
-		if l, err := net.Listen("tcp", "127.0.0.1:"+port); err == nil {
-			must(t, l.Close())
-			return port
-		}
+func (m *member) command(argv ...string) *exec.Cmd {
+	cmd := exec.Command(argv[0], argv[1:]...)
+	if m.ns != nil { // ip execs its command, so the process is formd
+		cmd = m.ns.Command(context.Background(), append(wgtest.HideControlSockets(), argv...)...)
 	}
-	t.Fatal("no port is free")
-	return ""
+	cmd.Env = append(os.Environ(), "PATH="+m.f.path)
+	cmd.SysProcAttr = &syscall.SysProcAttr{Setsid: true}
+	return cmd
+}
+
+func lastingPort(t *testing.T) string {
+	port, err := rig.FindLastingPort()
+	must(t, err)
+	return port
 }
 
 func (m *member) socket() string { return filepath.Join(m.dir, "s") }
 
-func (m *member) tail() string {
-	b, err := os.ReadFile(filepath.Join(m.dir, "log"))
-	if err != nil {
-		return err.Error()
-	}
-	return string(b[max(0, len(b)-4000):])
-}
+func (m *member) tail() string { return rig.LogTail(filepath.Join(m.dir, "log")) }
 
 func (m *member) kill() {
 	m.f.t.Helper()
-	must(m.f.t, m.cmd.Process.Kill())
-	<-m.gone
+	must(m.f.t, m.End(syscall.SIGKILL))
 }
 
 // crash kills all processes of a node: formd, its shims and their QEMUs.
 func (m *member) crash() {
 	m.f.t.Helper()
-	for _, pid := range m.findProcesses("") {
-		if err := syscall.Kill(pid, syscall.SIGKILL); err != nil && !errors.Is(err, syscall.ESRCH) {
-			m.f.t.Fatalf("kill %d: %v", pid, err)
-		}
-	}
-	<-m.gone
+	must(m.f.t, m.Crash(m.dir))
 	m.f.eventually(time.Minute, "all processes of the crashed node to end", func() error {
 		if left := m.findProcesses(""); len(left) > 0 {
 			return fmt.Errorf("still there: %v", left)
@@ -250,53 +187,24 @@ func (m *member) crash() {
 	})
 }
 
-// findProcesses returns the processes with word in their command line that name or have open a file
-// in this node's folder. QEMU gets all its files as descriptors. Zombies have no command line.
-func (m *member) findProcesses(word string) (pids []int) {
-	entries, err := os.ReadDir("/proc")
-	must(m.f.t, err)
-	for _, e := range entries {
-		pid, err := strconv.Atoi(e.Name())
-		if err != nil || pid == os.Getpid() {
-			continue
-		}
-		// A process may exit at any point.
-		line, err := os.ReadFile(filepath.Join("/proc", e.Name(), "cmdline"))
-		if err != nil || len(line) == 0 || !bytes.Contains(line, []byte(word)) {
-			continue
-		}
-		if bytes.Contains(line, []byte(m.dir+"/")) || hasOpenFileIn(e.Name(), m.dir+"/") {
-			pids = append(pids, pid)
-		}
-	}
-	return pids
-}
+func (m *member) findProcesses(word string) []int { return m.f.findProcesses(m.dir, word) }
 
-// hasOpenFileIn reports whether a process has a file below dir open.
-func hasOpenFileIn(pid, dir string) bool {
-	fds, err := filepath.Glob(filepath.Join("/proc", pid, "fd", "*"))
-	if err != nil {
-		return false
-	}
-	for _, fd := range fds {
-		if to, err := os.Readlink(fd); err == nil && strings.HasPrefix(to, dir) {
-			return true
-		}
-	}
-	return false
+func (f *fleet) findProcesses(dir, word string) []int {
+	pids, err := rig.FindProcesses(dir, word)
+	must(f.t, err)
+	return pids
 }
 
 // stop ends the swarm and checks that no process is left.
 func (f *fleet) stop() {
 	f.endAgents()
-	for _, m := range f.nodes {
-		if m.cmd != nil && m.cmd.Process != nil {
-			_ = m.cmd.Process.Signal(syscall.SIGTERM) // it may have ended
-		}
+	started := lists.Filter(f.nodes, func(m *member) bool { return m.Node != nil })
+	for _, m := range started {
+		_ = m.Process.Signal(syscall.SIGTERM) // it may have ended
 	}
-	for _, m := range f.nodes {
+	for _, m := range started {
 		select {
-		case <-m.gone:
+		case <-m.Gone:
 		case <-time.After(time.Minute):
 			f.t.Errorf("%s did not exit within a minute:\n%s", m.dir, m.tail())
 		}
@@ -321,7 +229,7 @@ func (f *fleet) endAgents() {
 	agents := func() []int {
 		var all []int
 		for _, dir := range []string{f.home(), f.home() + "-nobody"} {
-			all = append(all, (&member{f: f, dir: dir}).findProcesses("agent")...)
+			all = append(all, f.findProcesses(dir, "agent")...)
 		}
 		return all
 	}
@@ -372,52 +280,42 @@ func (u user) command(ctx context.Context, args ...string) *exec.Cmd {
 	return cmd
 }
 
-// run runs form and returns its output and exit code.
-func (u user) run(args ...string) (stdout, stderr string, code int) {
+func (u user) runForm(args ...string) rig.Result {
 	u.f.t.Helper()
 	ctx, cancel := context.WithTimeout(context.Background(), 15*time.Minute)
 	defer cancel()
 	cmd := u.command(ctx, append([]string{u.form}, args...)...)
-	var out, talk bytes.Buffer
-	cmd.Stdin, cmd.Stdout, cmd.Stderr = strings.NewReader(u.stdin), &out, &talk
-	err := cmd.Run()
-	var exit *exec.ExitError
-	if err != nil && !errors.As(err, &exit) {
-		u.f.t.Fatalf("form %v: %v", args, err)
-	}
-	return out.String(), talk.String(), cmd.ProcessState.ExitCode()
+	cmd.Stdin = strings.NewReader(u.stdin)
+	result, err := rig.Run(cmd)
+	must(u.f.t, err)
+	return result
+}
+
+// run runs form and returns its output and exit code.
+func (u user) run(args ...string) (stdout, stderr string, code int) {
+	u.f.t.Helper()
+	r := u.runForm(args...)
+	return r.Stdout, r.Stderr, r.Code
 }
 
 // must calls form, and fails the test if it fails.
 func (u user) must(args ...string) string {
 	u.f.t.Helper()
-	out, talk, code := u.run(args...)
-	if code != 0 {
-		u.f.t.Fatalf("form %s: exit %d\n%s%s", strings.Join(args, " "), code, out, talk)
-	}
-	return out
+	r := u.runForm(args...)
+	must(u.f.t, r.Failure())
+	return r.Stdout
 }
 
 // try calls form, and returns its failure.
 func (u user) try(args ...string) error {
 	u.f.t.Helper()
-	if out, talk, code := u.run(args...); code != 0 {
-		return fmt.Errorf("form %s: exit %d\n%s%s", strings.Join(args, " "), code, out, talk)
-	}
-	return nil
+	return u.runForm(args...).Failure()
 }
 
-// setUp creates the user's kit and imports the base. The key has no password, because every command
-// would spend most of its time on decrypting it.
+// setUp creates the user's kit and imports the base.
 func (u user) setUp() {
 	u.f.t.Helper()
-	u.must("kit", "init", "--yes", "--no-password", "--ticket", u.f.ticket)
-	u.must("base", "import", requireEnv(u.f.t, "FORMATION_BASE"))
-}
-
-func lastLine(s string) string {
-	lines := strings.Split(strings.TrimRight(s, "\n"), "\n")
-	return lines[len(lines)-1]
+	must(u.f.t, rig.SetUpOwner(u.try, requireEnv(u.f.t, "FORMATION_BASE"), "--ticket", u.f.ticket))
 }
 
 func (u user) instance(name string) (i api.Instance) {

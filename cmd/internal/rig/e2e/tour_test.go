@@ -15,6 +15,7 @@ import (
 	"time"
 
 	"github.com/formthefog/formation/cmd/internal/protocol/api"
+	"github.com/formthefog/formation/cmd/internal/rig"
 	"github.com/formthefog/formation/internal/testing/testtier"
 )
 
@@ -40,14 +41,14 @@ func TestE2ELine(t *testing.T) {
 		me.must("base", "import", requireEnv(t, "FORMATION_BASE"))
 	})
 	f.step("build", func(t *testing.T) {
-		cid = lastLine(me.must("pack", "build", app))
+		cid = rig.LastLine(me.must("pack", "build", app))
 		// For every change, TestDebian in fogvm/build builds this app twice without a cache.
-		if again := lastLine(me.must("pack", "build", "--no-cache="+strconv.FormatBool(testtier.All()), app)); again != cid {
+		if again := rig.LastLine(me.must("pack", "build", "--no-cache="+strconv.FormatBool(testtier.All()), app)); again != cid {
 			t.Errorf("two builds of the same app gave different CIDs: %s, %s", cid, again)
 		}
 	})
 	f.step("ship to a peer that did not build it", func(t *testing.T) {
-		id := lastLine(me.must("ship", cid, "--replicas", "2", "--env", "MODE=e2e", "--wait=all", "--timeout", "12m"))
+		id := rig.LastLine(me.must("ship", cid, "--replicas", "2", "--env", "MODE=e2e", "--wait=all", "--timeout", "12m"))
 		if i := me.instance(id); i.Name != "hello-server" || i.Pack != cid {
 			t.Errorf("shipped %s with pack %s", i.Name, i.Pack)
 		}
