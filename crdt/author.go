@@ -294,7 +294,7 @@ func (a *Author) nextStatement(d *document, old, now *appspec.Spec, before, ops 
 		appspec.NeedsOwner(ops)
 	quiet := d.order[len(d.order)-1].time <= a.Now().Add(-rerootQuiet).Unix()
 	switch {
-	case notOwner == nil && (mustReroot || len(d.rivals) > 0 || turnsAnyGuard(old, now) || a.Frugal || quiet || burst || len(d.order) >= RerootChanges || d.bytes >= RerootBytes):
+	case notOwner == nil && (mustReroot || len(d.rivals) > 0 || turnsAnyProtection(old, now) || a.Frugal || quiet || burst || len(d.order) >= RerootChanges || d.bytes >= RerootBytes):
 		if burst {
 			a.bursts[d.id] = epoch
 		}

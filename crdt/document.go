@@ -33,7 +33,7 @@ type document struct {
 	seenBytes   int               // bytes of the root and of seen
 	proof       []rec             // the statements of an equivocation; non-nil means frozen
 	linear      map[string][]byte // merged values of a linear history beyond the root, else nil
-	rivals      []*contender      // losers with the latest change of a guard or an opening; never modified in place
+	rivals      []*contender      // losers with the latest change of a protection or an opening; never modified in place
 }
 
 type change struct {
@@ -317,7 +317,7 @@ const TasksLabel = "formd.tasks"
 
 const keyTasksLabel = appspec.PrefixLabel + TasksLabel
 
-// effectiveValues is mergedValues with the guards and withdrawals of the rivals.
+// effectiveValues is mergedValues with the protections and withdrawals of the rivals.
 func (s *State) effectiveValues(d *document) ([]appspec.Op, error) {
 	vals, err := s.mergedValues(d)
 	if err != nil || len(d.rivals) == 0 {

@@ -48,28 +48,28 @@ func (d *document) mergeFallback(merged *appspec.Spec) error {
 }
 
 func deriveFallback(merged *appspec.Spec, all []*branch) {
-	guarded := slices.DeleteFunc(slices.Clone(all), func(b *branch) bool {
+	withFallback := slices.DeleteFunc(slices.Clone(all), func(b *branch) bool {
 		return !b.spec.HasFallback() || slices.ContainsFunc(all, func(o *branch) bool {
 			return o.head.follows(b.setter) && (o.setter != b.setter || !o.spec.HasFallback()) // its author has ended this fallback
 		})
 	})
-	slices.SortStableFunc(guarded, func(a, b *branch) int { return cmp.Compare(b.spec.Fallback.From, a.spec.Fallback.From) })
+	slices.SortStableFunc(withFallback, func(a, b *branch) int { return cmp.Compare(b.spec.Fallback.From, a.spec.Fallback.From) })
 	// A branch that has won with another pack or disk, and has no fallback, is not meant to be undone.
-	at := slices.IndexFunc(guarded, func(b *branch) bool {
-		return b.spec.Pack == merged.Pack && b.spec.Partition == merged.Partition && slices.ContainsFunc(guarded, func(o *branch) bool {
+	at := slices.IndexFunc(withFallback, func(b *branch) bool {
+		return b.spec.Pack == merged.Pack && b.spec.Partition == merged.Partition && slices.ContainsFunc(withFallback, func(o *branch) bool {
 			return o.spec.Disk == merged.Disk && o.spec.Recreate == merged.Recreate
 		})
 	})
 	if at < 0 {
 		return
 	}
-	signed := guarded[at].spec.Fallback
-	previous, _ := guarded[at].spec.Previous()
+	signed := withFallback[at].spec.Fallback
+	previous, _ := withFallback[at].spec.Previous()
 	if !signed.OtherKeys { // a key that another branch has removed must not return
 		previous.SSHKeys = merged.SSHKeys
 	}
 	secrets := signed.Secrets
-	for _, b := range guarded {
+	for _, b := range withFallback {
 		for _, s := range b.spec.Fallback.Secrets {
 			if b.spec.Fallback.From == signed.From && !slices.ContainsFunc(secrets, func(o appspec.FormerSecret) bool { return o.Name == s.Name }) {
 				secrets = append(secrets, s)

@@ -14,30 +14,30 @@ import (
 )
 
 // Of two concurrent roots, only one counts. A protection that the other one has set must not end that way. So a root
-// says how often the owner has changed each guard, and a document keeps the losing roots that have the latest change of
+// says how often the owner has changed each protection, and a document keeps the losing roots that have the latest change of
 // one: its rivals. The marks of openings make rivals too.
 
 // maxFormerSums is how many changes of one side a rival can bridge.
 const maxFormerSums = 16
 
-// turn is how often the owner has changed a guard. For one with a text, Former has the sums of its last values.
+// turn is how often the owner has changed a protection. For one with a text, Former has the sums of its last values.
 type turn struct {
 	_      struct{} `cbor:",toarray"`
 	Count  uint64
 	Former []uint32
 }
 
-// contender is an owner's statement with marks, or a root that follows a change of a guard. It is never modified.
+// contender is an owner's statement with marks, or a root that follows a change of a protection. It is never modified.
 type contender struct {
 	rec
 	isRoot bool
 	fence  fence.Fence
-	counts [len(guards)]uint64 // zero in a change, which lacks the values
+	counts [len(protections)]uint64 // zero in a change, which lacks the values
 	marks  []mark
 }
 
-// readTurns returns a zero turn for each guard unless ops have valid ones.
-func readTurns(ops []appspec.Op) (all [len(guards)]turn) {
+// readTurns returns a zero turn for each protection unless ops have valid ones.
+func readTurns(ops []appspec.Op) (all [len(protections)]turn) {
 	var turns []turn
 	if at := appspec.FindOp(ops, appspec.KeyTurns); at >= 0 && stmt.Unmarshal(ops[at].Value, &turns) == nil &&
 		!slices.ContainsFunc(turns, func(t turn) bool { return !appspec.IsValidCounter(t.Count) }) {
@@ -79,10 +79,10 @@ func compareContenders(a, b *contender) int {
 	return cmp.Or(cmp.Compare(b.epoch, a.epoch), cmp.Compare(lateness(b), lateness(a)), a.id.Compare(b.id))
 }
 
-// findSetter returns the root with the latest change of a guard, or nil. Of two equally late changes of a limit, that
+// findSetter returns the root with the latest change of a protection, or nil. Of two equally late changes of a limit, that
 // is the narrower one.
 func findSetter(all []*contender, g int) (best *contender) {
-	compare := guards[g].compare
+	compare := protections[g].compare
 	if compare == nil {
 		compare = func(_, _ fence.Fence) int { return 0 }
 	}
@@ -132,16 +132,16 @@ func (d *document) listContenders() []*contender {
 }
 
 func (d *document) sumTurns() appspec.Turns {
-	var n [len(guards)]uint32
+	var n [len(protections)]uint32
 	for _, r := range d.listCounted() {
 		for g := range n {
 			n[g] = max(n[g], uint32(r.counts[g]))
 		}
 	}
-	return appspec.Turns{n[guardEgress] + n[guardIsolation] + n[guardLifetime], n[guardHosts], n[guardPassword]}
+	return appspec.Turns{n[protectsEgress] + n[protectsIsolation] + n[protectsLifetime], n[protectsHosts], n[protectsPassword]}
 }
 
-// chooseRivals returns those of the losers that have the latest change of a guard or an opening.
+// chooseRivals returns those of the losers that have the latest change of a protection or an opening.
 func (d *document) chooseRivals(losers []*contender) (rivals []*contender) {
 	all := d.withRoot(losers...)
 	slices.SortFunc(all, compareContenders)
@@ -156,7 +156,7 @@ func (d *document) chooseRivals(losers []*contender) (rivals []*contender) {
 			keep(first)
 		}
 	}
-	for g := range guards {
+	for g := range protections {
 		keep(findSetter(all, g))
 	}
 	return rivals
@@ -212,7 +212,7 @@ func (d *document) rivalRecords() []rec {
 	return lists.Map(d.rivals, func(r *contender) rec { return r.rec })
 }
 
-// applyRivals returns the values of a document with the guards and withdrawals of its rivals.
+// applyRivals returns the values of a document with the protections and withdrawals of its rivals.
 func (d *document) applyRivals(vals []appspec.Op) ([]appspec.Op, error) {
 	var signed appspec.Spec
 	signed.SetValues(vals)
@@ -220,7 +220,7 @@ func (d *document) applyRivals(vals []appspec.Op) ([]appspec.Op, error) {
 		return vals, nil
 	}
 	merged := signed.Clone()
-	for i, g := range guards {
+	for i, g := range protections {
 		rival, t, isRival, err := d.readSetter(i)
 		if err != nil {
 			return nil, err
@@ -241,8 +241,8 @@ func (d *document) applyRivals(vals []appspec.Op) ([]appspec.Op, error) {
 // countTurns returns the values of the next root, which changes old to now. A spec that fills its root goes without turns,
 // as those of older versions do, unless an earlier root would then overrule it.
 func (d *document) countTurns(vals []appspec.Op, old, now *appspec.Spec) ([]appspec.Op, error) {
-	turns, isChanged, isNeeded := make([]turn, len(guards)), false, false
-	for i, g := range guards {
+	turns, isChanged, isNeeded := make([]turn, len(protections)), false, false
+	for i, g := range protections {
 		setter, t, _, err := d.readSetter(i)
 		if err != nil {
 			return nil, err

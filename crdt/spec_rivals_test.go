@@ -14,7 +14,7 @@ import (
 	"github.com/formthefog/formation/internal/lists"
 )
 
-// addDomain is a change that needs a root, and is no guard.
+// addDomain is a change that needs a root, and is no protection.
 func addDomain(s *appspec.Spec) {
 	s.Domains = append(s.Domains, fmt.Sprintf("d%d.test", len(s.Domains)))
 }

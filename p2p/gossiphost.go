@@ -157,7 +157,7 @@ func topicsFrame(topics []string) ([]byte, error) {
 
 func (n *Node) newGossipHost() *gossipHost {
 	return &gossipHost{
-		Host: &guardedHost{Host: n.inner, gate: n.gate, find: n.findPeer, nodesOnly: true},
+		Host: &admittedHost{Host: n.inner, gate: n.gate, find: n.findPeer, nodesOnly: true},
 		out:  make(map[peer.ID]*gossipStream),
 		topics: func() []string {
 			return n.gossip.subscribedTopics()

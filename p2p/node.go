@@ -49,7 +49,7 @@ type Node struct {
 	loggedMu       sync.Mutex
 	loggedAt       map[peer.ID]time.Time // when each peer was last logged; guarded by loggedMu
 	inner          host.Host             // unguarded; only for libp2p itself and the hello
-	host           *guardedHost          // used for everything else
+	host           *admittedHost         // used for everything else
 	bytes          *metrics.BandwidthCounter
 	dht            *dht.IpfsDHT
 	gossip         *gossip            // nil on a client
@@ -108,7 +108,7 @@ func New(cfg Config) (*Node, error) {
 
 // startServices adds the services to the host, and binds the listeners last.
 func (n *Node) startServices(p parsedAddrs) (err error) {
-	n.host = &guardedHost{Host: n.inner, gate: n.gate, find: n.findPeer}
+	n.host = &admittedHost{Host: n.inner, gate: n.gate, find: n.findPeer}
 	n.inner.SetStreamHandler(helloID(n.cfg.Network), func(s network.Stream) {
 		defer panics.Contain(panics.Stream, func(error) { s.Reset() })
 		if !n.tasks.tryAdd() {
@@ -126,7 +126,7 @@ func (n *Node) startServices(p parsedAddrs) (err error) {
 	if n.cfg.ClientOnly {
 		mode = []dht.Option{dht.Mode(dht.ModeClient), dht.DisableAutoRefresh()}
 	}
-	n.dht, err = dht.New(&guardedHost{Host: n.inner, gate: n.gate, nodesOnly: true}, append(mode,
+	n.dht, err = dht.New(&admittedHost{Host: n.inner, gate: n.gate, nodesOnly: true}, append(mode,
 		dht.ProtocolPrefix(protocol.ID("/formd/"+n.cfg.Network)),
 		dht.BootstrapPeers(p.bootstrap...),
 		dht.BucketSize(bucketSize),

@@ -34,7 +34,7 @@ func (d *formd) openAPI() error {
 	d.openStreams()
 	apiMetrics, operatorMetrics := d.metrics.Handlers()
 	vms := guests.New(d.sharedVMs(), d.rec.IsRestoreUnsafe)
-	stored := packs.New(packs.Config{Store: d.store, Terms: d.terms, Guard: d.guard, Catalogue: d.catalogue, Fetch: d.rec.Fetch, Offer: d.disk.Bytes})
+	stored := packs.New(packs.Config{Store: d.store, Terms: d.terms, Access: d.packAccess, Catalogue: d.catalogue, Fetch: d.rec.Fetch, Offer: d.disk.Bytes})
 	op := operator.New(operator.Config{
 		Identity: d.id, Ticket: d.published, State: d.state, Store: d.store, Refusals: d.terms.Refusals, Reconciler: d.rec, Events: d.recorder,
 		VMs: d.vms.List, Addrs: d.membership.TicketAddrs, ShutDown: d.shutDown, Now: d.now, Logger: d.log,

@@ -37,7 +37,7 @@ func (f *form) shipKeepingDisk() error {
 	if err := f.shipProgram("app", ship.Request{KeepDisk: true}); err != nil {
 		return err
 	}
-	if slices.ContainsFunc(f.swarm.listGuests()[f.instance.ID], func(g fakeGuest) bool { return g.Guest.GuardsData }) {
+	if slices.ContainsFunc(f.swarm.listGuests()[f.instance.ID], func(g fakeGuest) bool { return g.Guest.RefusesConflicts }) {
 		return errors.New("the new guest would refuse the conflict")
 	}
 	return nil

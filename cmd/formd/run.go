@@ -23,7 +23,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/node/replicas/backuphost"
 	"github.com/formthefog/formation/cmd/internal/node/replicas/details"
 	"github.com/formthefog/formation/cmd/internal/node/replicas/jobs/runner"
-	"github.com/formthefog/formation/cmd/internal/node/replicas/packguard"
+	"github.com/formthefog/formation/cmd/internal/node/replicas/packaccess"
 	"github.com/formthefog/formation/cmd/internal/node/replicas/packs"
 	"github.com/formthefog/formation/cmd/internal/node/replicas/published"
 	"github.com/formthefog/formation/cmd/internal/node/replicas/reconcile"
@@ -116,7 +116,7 @@ type formd struct {
 	published  *identity.PublishedTicket
 	store      *store.Store
 	state      *statesync.Replica
-	guard      *packguard.Guard
+	packAccess *packaccess.Rules
 	catalogue  *published.Catalogue
 	membership *membership.Own
 	admission  *admission.Admission
@@ -433,7 +433,7 @@ func (d *formd) openReconciler() (err error) {
 		return err
 	}
 	d.rec, err = reconcile.New(reconcile.Config{
-		Self: d.id.NodeKey(), State: d.state, View: d.state.View, Loaded: d.state.View(), YieldedToTwin: d.state.YieldedToTwin(), Removed: d.membership.Removed(), Unserve: d.waitForIngressEnd, NeverAdmitted: d.membership.IsBarred, Content: guardedStore{d.store, d.guard}, Keeper: publishingKeeper{d.store, d.catalogue}, VMs: d.vms, Liveness: d.prober, Vault: d.secrets, Variables: d.variables, HideReason: d.details.Hide, Leases: d.leases, Copies: d.copies,
+		Self: d.id.NodeKey(), State: d.state, View: d.state.View, Loaded: d.state.View(), YieldedToTwin: d.state.YieldedToTwin(), Removed: d.membership.Removed(), Unserve: d.waitForIngressEnd, NeverAdmitted: d.membership.IsBarred, Content: privateStore{d.store, d.packAccess}, Keeper: publishingKeeper{d.store, d.catalogue}, VMs: d.vms, Liveness: d.prober, Vault: d.secrets, Variables: d.variables, HideReason: d.details.Hide, Leases: d.leases, Copies: d.copies,
 		SetDeletedFunc: d.vms.SetDeletedFunc, AsideDisks: d.vms.AsideDisks, SetStandbyVMs: d.vms.SetStandbyVMs,
 		CheckpointPacks: d.packsForLater, RenameOutdatedDisks: d.vms.RenameOutdatedDisks, CutStopShort: d.vms.CutStopShort,
 		Accel: d.vms.Accel, MemoryShortage: d.vms.MemoryShortage, OpenExec: d.vms.OpenExec, Streams: d.streams, Confidential: confidential,

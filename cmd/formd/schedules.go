@@ -102,7 +102,7 @@ func (d *formd) describeJobInstances(v *crdt.View, specs ...appspec.Spec) (list 
 func (d *formd) openBackups() (err error) {
 	d.backups, err = backuphost.New(backuphost.Config{
 		Settings: d.cfg, Key: d.id.Key, State: d.state, Planner: d.rec, VMs: d.sharedVMs(), Secrets: d.secrets, Store: d.store,
-		CheckPackUse: d.guard.CheckUse, Terms: d.terms, Record: d.recorder.Record, Logger: d.log.With("part", "backups"),
+		CheckPackUse: d.packAccess.CheckUse, Terms: d.terms, Record: d.recorder.Record, Logger: d.log.With("part", "backups"),
 	})
 	return err
 }

@@ -67,7 +67,7 @@ func (d *formd) serve(ctx context.Context) error {
 	above.Go(func() error { d.notifier.Run(workCtx); return nil })
 	above.Go(func() error { d.kernels.Run(workCtx, d.state.View); return nil })
 	above.Go(func() error { d.uses.Run(workCtx); return nil })
-	above.Go(func() error { d.guard.Run(workCtx, d.state.Watch(workCtx), d.log); return nil })
+	above.Go(func() error { d.packAccess.Run(workCtx, d.state.Watch(workCtx), d.log); return nil })
 	above.Go(func() error { d.details.Run(workCtx, d.state.Watch(workCtx), d.log); return nil })
 	above.Go(func() error { return wrapPartError("backups", d.backups.Run(workCtx)) })
 	above.Go(func() error { return wrapPartError("jobs", d.jobs.Run(workCtx)) })

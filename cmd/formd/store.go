@@ -9,7 +9,7 @@ import (
 	"github.com/libp2p/go-libp2p/core/peer"
 	"golang.org/x/sys/unix"
 
-	"github.com/formthefog/formation/cmd/internal/node/replicas/packguard"
+	"github.com/formthefog/formation/cmd/internal/node/replicas/packaccess"
 	"github.com/formthefog/formation/cmd/internal/node/replicas/reconcile"
 	"github.com/formthefog/formation/cmd/internal/protocol/api"
 	"github.com/formthefog/formation/cmd/internal/protocol/release"
@@ -21,36 +21,36 @@ import (
 	"github.com/formthefog/formation/store"
 )
 
-// guardedStore is a reconcile.Content that runs a private pack only for its owners.
-type guardedStore struct {
+// privateStore is a reconcile.Content that runs a private pack only for its owners.
+type privateStore struct {
 	*store.Store
-	*packguard.Guard
+	*packaccess.Rules
 }
 
-var _ reconcile.PackGuard = guardedStore{}
+var _ reconcile.PackAccess = privateStore{}
 
-// MayBePrivate implements store.Privacy. The store opens before the guard.
-func (d *formd) MayBePrivate(pack cid.Cid) bool { return d.guard.MayBePrivate(pack) }
+// MayBePrivate implements store.Privacy. The store opens before the rules of access.
+func (d *formd) MayBePrivate(pack cid.Cid) bool { return d.packAccess.MayBePrivate(pack) }
 
 // mayGetBlock implements p2p.Config.MayGet.
 func (d *formd) mayGetBlock(p peer.ID, block cid.Cid) bool {
-	return d.guard.MayGet(context.Background(), askerOf(d.admission.CallerOf(p)), block)
+	return d.packAccess.MayGet(context.Background(), askerOf(d.admission.CallerOf(p)), block)
 }
 
 // mayDescribe implements p2p.Config.MayDescribe.
 func (d *formd) mayDescribe(ctx context.Context, p peer.ID, root cid.Cid) bool {
-	return d.guard.AwaitRight(ctx, askerOf(d.admission.CallerOf(p)), root)
+	return d.packAccess.AwaitRight(ctx, askerOf(d.admission.CallerOf(p)), root)
 }
 
 // maySeePack implements api.Config.MaySeePack.
 func (d *formd) maySeePack(ctx context.Context, pack string) bool {
 	id, err := cid.Decode(pack)
 	c := api.CallerOf(ctx)
-	return err == nil && (c.Local || d.guard.MayGet(ctx, askerOf(c), id))
+	return err == nil && (c.Local || d.packAccess.MayGet(ctx, askerOf(c), id))
 }
 
-func askerOf(c api.Caller) packguard.Asker {
-	asker := packguard.Asker{Owner: c.Owner, Device: c.Device}
+func askerOf(c api.Caller) packaccess.Asker {
+	asker := packaccess.Asker{Owner: c.Owner, Device: c.Device}
 	if c.Node {
 		asker.Node, _ = stmt.ParseKey(c.Peer) // a member's ID has a key
 	}
@@ -59,12 +59,12 @@ func askerOf(c api.Caller) packguard.Asker {
 
 // openGuard needs the store and the state.
 func (d *formd) openGuard() (err error) {
-	d.guard, err = packguard.Open(packguard.Config{
+	d.packAccess, err = packaccess.Open(packaccess.Config{
 		Path: d.dataPath("private-packs.json"), Store: d.store, View: d.state.View, RemovedDevice: d.state.RemovedDevice,
 		World: func(v *crdt.View) plan.World { return d.rec.WorldOf(v) },
 	})
 	if last, hasRun := d.state.View().Node(d.id.NodeKey()); err == nil && hasRun && place.ProtocolIn(last.Labels) == 0 {
-		return d.guard.AdoptUsers(context.Background())
+		return d.packAccess.AdoptUsers(context.Background())
 	}
 	return err
 }

@@ -15,7 +15,7 @@ import (
 // The owner signs both together, so nodes can undo a release without the owner. Set it with
 // [Spec.SetFallback], and read it with [Spec.Previous]. The zero value means none.
 type Fallback struct {
-	// From is the first generation of the release that it guards, and names that release in claims.
+	// From is the first generation of the release on trial, and names that release in claims.
 	From uint64 `cbor:"from"`
 	// For is the ReleaseID of that release. A version that does not know fallbacks leaves this one
 	// in place when it changes the spec, and the ID then no longer matches.

@@ -21,7 +21,7 @@ type Policy struct {
 	// tells whether the owner has chosen that.
 	Operators []stmt.Key
 	AnyHost   bool
-	// PackProofs show that the owner knows the content of its latest packs; see cmd/internal/node/replicas/packguard.
+	// PackProofs show that the owner knows the content of its latest packs; see cmd/internal/node/replicas/packaccess.
 	PackProofs []string
 	// PublicChain lets ingress nodes give the instance's signed statements to anybody.
 	PublicChain bool

@@ -31,12 +31,12 @@ import (
 // serviceGroup runs the services that share a VM. It is the host of one agent for each of them, so
 // a service has the same supervisor, checks, sessions and SSH server as an image that runs alone.
 type serviceGroup struct {
-	vm         *agent
-	members    []*member // dependencies first
-	network    *serviceNetwork
-	release    string // identifies the configuration, for provenMark
-	runs       endedRuns
-	guardsData bool // as in the VM's configuration
+	vm               *agent
+	members          []*member // dependencies first
+	network          *serviceNetwork
+	release          string // identifies the configuration, for provenMark
+	runs             endedRuns
+	refusesConflicts bool // as in the VM's configuration
 
 	prepared chan struct{} // closed once the mounts of all services and the network are ready
 	sending  sync.Mutex    // orders the secrets and keys that go to the agents
@@ -71,7 +71,7 @@ func (a *agent) startServiceGroup(cfg guestwire.Config) error {
 	if err != nil {
 		return err
 	}
-	g := &serviceGroup{vm: a, guardsData: cfg.GuardsData, prepared: make(chan struct{}), changed: make(chan struct{}), release: fmt.Sprintf("%x", sha256.Sum256(text))}
+	g := &serviceGroup{vm: a, refusesConflicts: cfg.RefusesConflicts, prepared: make(chan struct{}), changed: make(chan struct{}), release: fmt.Sprintf("%x", sha256.Sum256(text))}
 	if variables, err := guestwire.BundledVariables(a.secrets.ListAll()); err == nil {
 		sum := sha256.Sum256(fmt.Append(nil, variables))
 		g.release += fmt.Sprintf(" %x", sum[:2]) // too short to confirm a guessed password
@@ -344,7 +344,7 @@ func (g *serviceGroup) configureAgent(m *member, conn *guestwire.Conn, pid int) 
 		return err
 	}
 	cfg := g.network.configOf(m.Service)
-	cfg.GuardsData = g.guardsData
+	cfg.RefusesConflicts = g.refusesConflicts
 	if err := conn.Configure(cfg); err != nil {
 		return err
 	}

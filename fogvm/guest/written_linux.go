@@ -108,7 +108,7 @@ func (a *agent) beginWriting(cfg guestwire.Config) error {
 		return slices.ContainsFunc(cfg.Data.Seeds, func(s run.Seed) bool { return s.Target == name })
 	})
 	disk, hidden, err := written.Begin(guestwire.DiskHome, written.Setup{
-		Ephemeral: cfg.Ephemeral, Mounted: mounted, Merged: merged, Workdir: cfg.Workdir, Entrypoint: cfg.Entrypoint, GuardsData: cfg.GuardsData,
+		Ephemeral: cfg.Ephemeral, Mounted: mounted, Merged: merged, Workdir: cfg.Workdir, Entrypoint: cfg.Entrypoint, RefusesConflicts: cfg.RefusesConflicts,
 	})
 	if _, conflicts := errors.AsType[written.ConflictError](err); conflicts || errors.Is(err, written.ErrFitAgain) {
 		return err

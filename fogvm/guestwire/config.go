@@ -39,8 +39,8 @@ type Config struct {
 	// SyncsOften is true if the disks have copies, or the host may kill the VM for its borrowed memory. The agent then
 	// syncs them every second.
 	SyncsOften bool `json:"syncs_often,omitempty"`
-	// GuardsData keeps the app from starting if its data would hide a file that a new pack has changed.
-	GuardsData bool `json:"guards_data,omitempty"`
+	// RefusesConflicts keeps the app from starting if its data would hide a file that a new pack has changed.
+	RefusesConflicts bool `json:"guards_data,omitempty"`
 	// Restart is RestartAlways (also when empty), RestartOnFailure or RestartNever.
 	Restart string `json:"restart,omitempty"`
 	// Init selects process 1: InitAgent (also when empty) or InitSystemd. If the root file system

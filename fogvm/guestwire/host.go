@@ -55,7 +55,7 @@ func handshakeAsHost(rw io.ReadWriteCloser) (*Conn, error) {
 	if _, err := rw.Write(preambleBytes()); err != nil {
 		return nil, err
 	}
-	session, err := yamux.Client(&muxGuard{ReadWriteCloser: rw}, hostMuxConfig())
+	session, err := yamux.Client(&frameChecker{ReadWriteCloser: rw}, hostMuxConfig())
 	if err != nil {
 		return nil, err
 	}

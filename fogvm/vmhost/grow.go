@@ -16,7 +16,7 @@ func onlyGrows(have, want vmspec.VM) bool {
 	}
 	rest := func(vm vmspec.VM) ([]byte, error) { // compare as JSON, because have may have been read from JSON
 		vm.Pack, vm.Restart, vm.DiskBytes, vm.VolumeBytes, vm.AwaitSecrets = "", 0, 0, 0, false
-		vm.Fence, vm.Sleep, vm.Guest.GuardsData = want.Fence, want.Sleep, false // they need no restart
+		vm.Fence, vm.Sleep, vm.Guest.RefusesConflicts = want.Fence, want.Sleep, false // they need no restart
 		vm.Guest.Volumes = slices.Clone(vm.Guest.Volumes)
 		for i := range vm.Guest.Volumes {
 			vm.Guest.Volumes[i].Bytes = 0

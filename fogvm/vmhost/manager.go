@@ -151,7 +151,7 @@ func (m *Manager) Run(ctx context.Context) error {
 	group.Go(func() error { m.tidyCopies(ctx); return nil })
 	group.Go(func() error { m.followLimits(ctx); return nil })
 	group.Go(func() error { m.maintainTemplates(ctx); return nil })
-	group.Go(func() error { m.guardMemory(ctx); return nil })
+	group.Go(func() error { m.watchMemory(ctx); return nil })
 	for {
 		m.mu.Lock()
 		for _, w := range m.allWorkers() {

@@ -44,14 +44,14 @@ func (m *Manager) IsCrowded(open int) bool {
 		return false
 	}
 	m.crowdCheck.Do(func() {
-		host, err := m.hyp.measureMemory() // guardMemory logs the error
+		host, err := m.hyp.measureMemory() // watchMemory logs the error
 		m.isCrowded.Store(err == nil && host.IsCrowded())
 	})
 	return m.isCrowded.Load()
 }
 
-// guardMemory carries out the orders of package pressure until ctx ends. It never waits for a VM.
-func (m *Manager) guardMemory(ctx context.Context) {
+// watchMemory carries out the orders of package pressure until ctx ends. It never waits for a VM.
+func (m *Manager) watchMemory(ctx context.Context) {
 	var judge pressure.Judge
 	var calls sync.WaitGroup
 	defer calls.Wait()

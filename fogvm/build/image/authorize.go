@@ -19,9 +19,9 @@ import (
 
 // authorizer answers the challenges of a registry with one login. Hosts that the registry redirects
 // to get only anonymous tokens. The library's own transport does not fit: it refuses every token
-// service at a private address, whereas guardedTransport decides that by the registry's address.
+// service at a private address, whereas checkedTransport decides that by the registry's address.
 type authorizer struct {
-	next  *guardedTransport
+	next  *checkedTransport
 	login authn.AuthConfig
 	scope string
 

@@ -30,7 +30,7 @@ var manifestTypes = strings.Join([]string{
 type registry struct {
 	repo       name.Repository
 	logins     logins
-	transport  *guardedTransport
+	transport  *checkedTransport
 	client     http.Client
 	firstDelay time.Duration
 	notify     func(format string, args ...any)
@@ -52,7 +52,7 @@ func (im *Importer) openRegistry(ctx context.Context, repo name.Repository) (r *
 	if plain {
 		insecure = append(insecure, strings.ToLower(repo.RegistryStr()))
 	}
-	r.transport = &guardedTransport{
+	r.transport = &checkedTransport{
 		registry: &url.URL{Scheme: "https", Host: repo.RegistryStr()}, insecure: slices.Concat(insecure, im.Insecure), settingsProblem: problem,
 		stall: cmp.Or(im.limits.stall, stallTimeout), dial: im.limits.dial, hosts: map[string]*hostTransport{},
 	}

@@ -38,10 +38,10 @@ func (e *networkError) Error() string {
 }
 func (e *networkError) Unwrap() []error { return []error{ErrUnreachable, e.cause} }
 
-// guardedTransport carries all requests of one pull, also those to token services and blob storage.
+// checkedTransport carries all requests of one pull, also those to token services and blob storage.
 // It decides which hosts may be contacted, and how. It limits idle time, redirects, and the size of
 // all responses except blobs, whose size the manifest declares.
-type guardedTransport struct {
+type checkedTransport struct {
 	registry        *url.URL
 	insecure        HostList
 	settingsProblem error // why the list may lack entries
@@ -61,15 +61,15 @@ type hostTransport struct {
 
 // isInsecure reports whether the user waived TLS for u. Waiving it for a registry includes the hosts
 // that the registry names, because anybody on the path could name others.
-func (t *guardedTransport) isInsecure(u *url.URL) bool {
+func (t *checkedTransport) isInsecure(u *url.URL) bool {
 	return t.insecure.includes(t.registry) || t.insecure.includes(u)
 }
 
-func (t *guardedTransport) allowsPlain(u *url.URL) bool {
+func (t *checkedTransport) allowsPlain(u *url.URL) bool {
 	return isLoopback(u.Hostname()) || t.isInsecure(u)
 }
 
-func (t *guardedTransport) refuse(u *url.URL, reason string) error {
+func (t *checkedTransport) refuse(u *url.URL, reason string) error {
 	if t.settingsProblem != nil {
 		reason += fmt.Sprintf(" (%v)", t.settingsProblem)
 	}
@@ -81,7 +81,7 @@ var numericHost = regexp.MustCompile(`(?i)(^|\.)([0-9]+|0x[0-9a-f]*)\.?$`)
 
 // checkDestination refuses a request that would reveal a login, or that a registry could use to
 // reach hosts behind the user's firewall. Blobs may travel unencrypted, as their digests are known.
-func (t *guardedTransport) checkDestination(req *http.Request, isBlob bool) error {
+func (t *checkedTransport) checkDestination(req *http.Request, isBlob bool) error {
 	u := req.URL
 	if u.Scheme == "http" && !t.allowsPlain(u) {
 		if req.Header.Get("Authorization") != "" || req.Body != nil {
@@ -106,7 +106,7 @@ func (t *guardedTransport) checkDestination(req *http.Request, isBlob bool) erro
 	return nil
 }
 
-func (t *guardedTransport) isRegistryPrivate(ctx context.Context) bool {
+func (t *checkedTransport) isRegistryPrivate(ctx context.Context) bool {
 	if isLoopback(t.registry.Hostname()) || t.insecure.includes(t.registry) {
 		return true
 	}
@@ -114,7 +114,7 @@ func (t *guardedTransport) isRegistryPrivate(ctx context.Context) bool {
 	return err == nil && slices.ContainsFunc(addresses, isPrivate)
 }
 
-func (t *guardedTransport) transportFor(u *url.URL) *hostTransport {
+func (t *checkedTransport) transportFor(u *url.URL) *hostTransport {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	if h := t.hosts[u.Host]; h != nil {
@@ -141,7 +141,7 @@ func (t *guardedTransport) transportFor(u *url.URL) *hostTransport {
 	return h
 }
 
-func (t *guardedTransport) close() {
+func (t *checkedTransport) close() {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	for _, h := range t.hosts {
@@ -149,7 +149,7 @@ func (t *guardedTransport) close() {
 	}
 }
 
-func (t *guardedTransport) RoundTrip(req *http.Request) (*http.Response, error) {
+func (t *checkedTransport) RoundTrip(req *http.Request) (*http.Response, error) {
 	first := req
 	for hops := 0; first.Response != nil; hops++ {
 		first = first.Response.Request
@@ -162,7 +162,7 @@ func (t *guardedTransport) RoundTrip(req *http.Request) (*http.Response, error) 
 		return nil, err
 	}
 	ctx, cancel := context.WithCancelCause(req.Context())
-	b := &guardedBody{stall: t.stall, req: req.Clone(ctx), cancel: cancel}
+	b := &checkedBody{stall: t.stall, req: req.Clone(ctx), cancel: cancel}
 	b.req.Header.Set("User-Agent", "formation")
 	b.timer = time.AfterFunc(t.stall, func() { cancel(fmt.Errorf("timed out: no data for %v", t.stall)) })
 	defer b.timer.Stop()
@@ -188,7 +188,7 @@ func (t *guardedTransport) RoundTrip(req *http.Request) (*http.Response, error) 
 	return resp, nil
 }
 
-type guardedBody struct {
+type checkedBody struct {
 	req       *http.Request
 	body      io.ReadCloser
 	stall     time.Duration
@@ -198,7 +198,7 @@ type guardedBody struct {
 	read      int64
 }
 
-func (b *guardedBody) Read(p []byte) (int, error) {
+func (b *checkedBody) Read(p []byte) (int, error) {
 	b.timer.Reset(b.stall)
 	defer b.timer.Stop()
 	n, err := b.body.Read(p)
@@ -212,11 +212,11 @@ func (b *guardedBody) Read(p []byte) (int, error) {
 	return n, b.wrapError(err)
 }
 
-func (b *guardedBody) wrapError(err error) error {
+func (b *checkedBody) wrapError(err error) error {
 	return &networkError{b.req.URL.Host, cmp.Or(context.Cause(b.req.Context()), err)}
 }
 
-func (b *guardedBody) Close() error {
+func (b *checkedBody) Close() error {
 	defer b.cancel(nil)
 	return b.body.Close()
 }

@@ -185,7 +185,7 @@ func TestOnlyAPrivateRegistryMayReferToPrivateAddresses(t *testing.T) {
 		{private, "[fe80::1]", nil, false},
 		{private, "0.0.0.0", nil, false},
 	} {
-		guard := &guardedTransport{registry: &url.URL{Host: c.registry}, insecure: c.list}
+		guard := &checkedTransport{registry: &url.URL{Host: c.registry}, insecure: c.list}
 		if err := guard.checkDestination(must(http.NewRequest(http.MethodGet, "https://"+c.target, nil)), true); (err == nil) != c.allowed {
 			t.Errorf("%+v: %v", c, err)
 		}

@@ -20,7 +20,7 @@ func TestConfidentialGuestAdmitsOnlyPeersThatNoHostCanPoseAs(t *testing.T) {
 	pin.Instance = create("vault", &appspec.Grant{Time: 1, PlainPeers: []string{"app"}})
 	hidden, simulated := create("hidden", &appspec.Grant{Time: 1}), create("simulated", &appspec.Grant{Time: 1, Simulated: true})
 	v := NewVerifier(pin)
-	v.guarded = true
+	v.confidential = true
 	old := w.host.MeshStatements(pub("olga"))
 	w.round(v)
 	if view := v.currentView(); len(view.Claims(w.id)) != 2 || !admitsPeer(view.View, pin.Instance, hidden) || admitsPeer(view.View, pin.Instance, simulated) {

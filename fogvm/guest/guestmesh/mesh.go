@@ -130,7 +130,7 @@ func (m *Mesh) Start(ctx context.Context, cfg guestwire.Config, problem func(str
 		return "", err
 	}
 	verifier := NewVerifier(pin)
-	verifier.guarded = cfg.Confidential != ""
+	verifier.confidential = cfg.Confidential != ""
 	m.mu.Lock()
 	m.applyLearned(verifier) // first, because the saved statements may fill the verifier
 	m.mu.Unlock()

@@ -34,12 +34,12 @@ var (
 
 // Verifier derives the guest's peers from signed statements. It is pure, and for one goroutine.
 type Verifier struct {
-	pin       Pin
-	guarded   bool // the guest is confidential; see admitsPeer
-	state     *crdt.State
-	bytes     int  // upper bound for the size of state
-	full      bool // until the round ends
-	byteLimit int  // MaxBytes, except in tests
+	pin          Pin
+	confidential bool // the guest is confidential; see admitsPeer
+	state        *crdt.State
+	bytes        int  // upper bound for the size of state
+	full         bool // until the round ends
+	byteLimit    int  // MaxBytes, except in tests
 
 	round, set             map[guestwire.Name]receivedStatement // received in this round; the whole set after the last round
 	gone                   map[guestwire.Name]bool              // removed in this round
@@ -209,8 +209,8 @@ func (v *Verifier) Own() (crdt.Claim, bool) {
 
 func (v *Verifier) currentView() roundView {
 	view := roundView{View: v.state.View(), claims: v.claims}
-	if v.guarded {
-		view.guarded = v.pin.Instance
+	if v.confidential {
+		view.confidential = v.pin.Instance
 	}
 	return view
 }
@@ -218,12 +218,12 @@ func (v *Verifier) currentView() roundView {
 // roundView is a View that has only the claims of the last round's set, and newer ones.
 type roundView struct {
 	*crdt.View
-	claims  map[claimVersion]bool
-	guarded string // the guest's instance, if that is confidential
+	claims       map[claimVersion]bool
+	confidential string // the guest's instance, if that is confidential
 }
 
 func (b roundView) Claims(instance string) []crdt.Claim {
-	if b.guarded != "" && !admitsPeer(b.View, b.guarded, instance) {
+	if b.confidential != "" && !admitsPeer(b.View, b.confidential, instance) {
 		return nil
 	}
 	var out []crdt.Claim

@@ -27,8 +27,8 @@ type Setup struct {
 	Workdir    string   // "" means the root
 	Entrypoint []string
 	Root       string // where the overlay is mounted; "" means the root
-	// GuardsData makes Begin refuse a conflict. Otherwise the data hides the pack's file.
-	GuardsData bool
+	// RefusesConflicts makes Begin refuse a conflict. Otherwise the data hides the pack's file.
+	RefusesConflicts bool
 }
 
 // ErrFitAgain means that the release has other ephemeral paths than Fit knew of. The next Fit knows them.
@@ -71,7 +71,7 @@ func Begin(home string, s Setup) (_ *Disk, hidden []string, err error) {
 		}
 		isMounted := func(name string) bool { return isWithin(name, s.Mounted) }
 		conflicts := slices.DeleteFunc(next.Conflicts, isMounted)
-		if s.GuardsData && len(conflicts) > 0 {
+		if s.RefusesConflicts && len(conflicts) > 0 {
 			return nil, nil, ConflictError(conflicts)
 		}
 		hidden = append(conflicts, slices.DeleteFunc(next.Doubts, isMounted)...)
@@ -87,7 +87,7 @@ func Begin(home string, s Setup) (_ *Disk, hidden []string, err error) {
 	}
 	if err != nil {
 		return nil, nil, err
-	} else if d.move != nil && s.GuardsData {
+	} else if d.move != nil && s.RefusesConflicts {
 		return nil, nil, d.move
 	}
 	f.Places, f.Mounted, f.IsComplete = places, s.Mounted, false

@@ -238,7 +238,7 @@ func TestUpdate(t *testing.T) {
 				t.Fatalf("the new guest finds the conflicts %q, want %q", []string(got), u.conflicts)
 			}
 			if u.conflicts != nil {
-				m.setup.GuardsData = false
+				m.setup.RefusesConflicts = false
 				m.start(next, "")
 			}
 			if !slices.Equal(m.hidden, u.conflicts) {
@@ -247,7 +247,7 @@ func TestUpdate(t *testing.T) {
 			m.wantView(u.want)
 
 			m.stop()
-			m.setup.GuardsData = true
+			m.setup.RefusesConflicts = true
 			m.start(m.build(u.pack+"\n"+u.edit), "") // the owner is asked once
 			m.wantView(u.want)
 		})
@@ -262,7 +262,7 @@ func TestFitGoesOnAfterAPowerCut(t *testing.T) {
 			m.stop()
 			m.interruptFit(m.build("put other x"), 1)
 			m.interruptFit(next, 1)
-			m.setup.GuardsData = false
+			m.setup.RefusesConflicts = false
 			m.start(next, "")
 			m.wantView(u.want)
 		})

@@ -69,7 +69,7 @@ type machine struct {
 }
 
 func newMachine(t failer, dir string) *machine {
-	m := &machine{t: t, dir: dir, home: dir + "/disk", root: dir + "/root", setup: Setup{GuardsData: true, Root: dir + "/root"}}
+	m := &machine{t: t, dir: dir, home: dir + "/disk", root: dir + "/root", setup: Setup{RefusesConflicts: true, Root: dir + "/root"}}
 	check(t, unix.Mount("tmpfs", dir, "tmpfs", 0, "nr_inodes=0"))
 	t.Cleanup(func() { check(t, unix.Unmount(dir, unix.MNT_DETACH)) })
 	for _, folder := range []string{m.root, m.home + "/" + UpperFolder, m.home + "/" + PackFolder, m.home + "/work", dir + "/empty"} {

@@ -14,10 +14,10 @@ func TestKeptKeyIsDataFromThenOn(t *testing.T) {
 	m.start(m.build("put main v1"), "put key generated")
 	m.run("put shop.db order")
 	m.stop()
-	m.setup.GuardsData = false
+	m.setup.RefusesConflicts = false
 	m.start(m.build("put key development"), "")
 	m.stop()
-	m.setup.GuardsData = true
+	m.setup.RefusesConflicts = true
 	if got := m.boot(m.build("put key other")); !slices.Equal(got, []string{"/key"}) {
 		t.Errorf("the conflicts are %q", []string(got))
 	}
@@ -74,13 +74,13 @@ func TestReleaseLeavesNoDataBehind(t *testing.T) {
 			}
 			m.wantView(before)
 			m.stop()
-			m.setup.GuardsData = false
+			m.setup.RefusesConflicts = false
 			boot(tt.next)
 			if m.disk.Move() == nil {
 				t.Error("an accepted move is not reported")
 			}
 			m.stop()
-			m.setup.GuardsData = true
+			m.setup.RefusesConflicts = true
 			if got := boot(tt.next); got != nil {
 				t.Errorf("the owner is asked twice: %v", got)
 			}
@@ -103,7 +103,7 @@ func TestAMountDoesNotTakeTheDataAway(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			m := newMachine(t, needMounts(t))
-			use := func(s Setup) { s.Root, s.GuardsData = m.setup.Root, true; m.setup = s }
+			use := func(s Setup) { s.Root, s.RefusesConflicts = m.setup.Root, true; m.setup = s }
 			use(tt.first)
 			m.start(m.build("put app/main v1"), "")
 			m.run(tt.writes)

@@ -29,7 +29,7 @@ func Of(s *appspec.Spec, root *rootnode.Root, slot int) guestwire.Config {
 	g := guestConfig(s, root, slot)
 	g.Task = task
 	// The owner has asked for the data of a restore, whatever it hides.
-	g.GuardsData = s.HasFallback() && !s.Fallback.AllowsConflicts && s.Restores[slot].ID == ""
+	g.RefusesConflicts = s.HasFallback() && !s.Fallback.AllowsConflicts && s.Restores[slot].ID == ""
 	if s.Labels[crdt.TasksLabel] != "" { // tasks and sandboxes end with their disks
 		g.Ephemeral = []string{run.WholeDisk}
 	}

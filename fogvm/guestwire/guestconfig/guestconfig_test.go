@@ -102,14 +102,14 @@ func TestPackArrivesInTheGuest(t *testing.T) {
 		"Expose.ServedAs": "it is for ingress nodes, which have it from the owner's spec",
 	}, func(c rootnode.RunConfig) any { return convert(c) }, all, command)
 	runtest.CheckComplete(t, runtest.Exceptions{
-		"Services":       "TestServicesArriveInTheGuest covers them",
-		"SyncsOften":     "the shim adds it for a VM with copies or borrowed memory",
-		"Member":         "the VM's agent adds it",
-		"Hold":           "it comes from the owner's spec",
-		"Task":           "Of adds it from the owner's spec",
-		"GuardsData":     "Of adds it from the owner's spec",
-		"SSHHostKeySeed": "sync adds it: it is the slot's, and in no pack",
-		"Mesh":           "sync adds it: it is the node's and the owner's, and in no pack",
+		"Services":         "TestServicesArriveInTheGuest covers them",
+		"SyncsOften":       "the shim adds it for a VM with copies or borrowed memory",
+		"Member":           "the VM's agent adds it",
+		"Hold":             "it comes from the owner's spec",
+		"Task":             "Of adds it from the owner's spec",
+		"RefusesConflicts": "Of adds it from the owner's spec",
+		"SSHHostKeySeed":   "sync adds it: it is the slot's, and in no pack",
+		"Mesh":             "sync adds it: it is the node's and the owner's, and in no pack",
 	}, convert(all), convert(command))
 }
 
@@ -127,8 +127,8 @@ func TestGuestGuardsDataOnlyIfItsReleaseCanBeUndone(t *testing.T) {
 		spec := &appspec.Spec{Generation: 2}
 		spec.Fallback = appspec.Fallback{From: 2, For: spec.ReleaseID()}
 		c.change(spec)
-		if got := Of(spec, &rootnode.Root{}, 0).GuardsData; got != c.guards {
-			t.Errorf("%s: GuardsData is %v", name, got)
+		if got := Of(spec, &rootnode.Root{}, 0).RefusesConflicts; got != c.guards {
+			t.Errorf("%s: RefusesConflicts is %v", name, got)
 		}
 	}
 }

@@ -43,7 +43,7 @@ const (
 )
 
 // streamRules has the rule of every libp2p protocol that formd serves, except those of package p2p,
-// which ask package packguard. The rules of HTTP requests are in server.routes.
+// which ask package packaccess. The rules of HTTP requests are in server.routes.
 var streamRules = map[string]access{
 	Proto:             member,
 	"wg/1":            member, // WireGuard itself answers only the peers that the mesh policy allows

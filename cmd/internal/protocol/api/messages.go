@@ -295,7 +295,7 @@ type FetchRequest struct {
 	From []string `json:"from,omitempty"`
 	// Pin keeps the pack until it is removed by hand. Unix socket only.
 	Pin bool `json:"pin,omitempty"`
-	// Proof makes the pack private to the caller's owner; see packguard.Proof. Nodes without
+	// Proof makes the pack private to the caller's owner; see packaccess.Proof. Nodes without
 	// nodelabel.Hosts refuse it.
 	Proof string `json:"proof,omitempty"`
 	// Packages is an IPFS root of the pack. The node also fetches the kept packages that it lists.

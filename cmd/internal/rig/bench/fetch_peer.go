@@ -22,7 +22,7 @@ import (
 	rcmgr "github.com/libp2p/go-libp2p/p2p/host/resource-manager"
 	"github.com/libp2p/go-libp2p/p2p/transport/tcp"
 
-	"github.com/formthefog/formation/cmd/internal/node/replicas/packguard"
+	"github.com/formthefog/formation/cmd/internal/node/replicas/packaccess"
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/p2p/exchange"
@@ -93,14 +93,14 @@ func benchHost() (host.Host, error) {
 		libp2p.ResourceManager(rm), libp2p.DisableRelay(), libp2p.DisableMetrics())
 }
 
-// guard is a node's access check, in an empty swarm. Every peer asks as the pack's author.
-type guard struct{ *packguard.Guard }
+// packAccess is a node's access check, in an empty swarm. Every peer asks as the pack's author.
+type packAccess struct{ *packaccess.Rules }
 
-var author = packguard.Asker{Owner: stmt.KeyOf(packKey)}
+var author = packaccess.Asker{Owner: stmt.KeyOf(packKey)}
 
 // openPeer opens a store with an exchange. The returned function closes both.
 func (t peerTask) openPeer(ctx context.Context, h host.Host) (*store.Store, func() error, error) {
-	var g guard
+	var g packAccess
 	cfg := store.Config{Dir: t.Dir}
 	if t.How != "bitswap" { // which tells all peers what it wants, and so fetches only published packs
 		cfg.Privacy = &g
@@ -110,7 +110,7 @@ func (t peerTask) openPeer(ctx context.Context, h host.Host) (*store.Store, func
 		return nil, nil, err
 	}
 	state := crdt.NewState(stmt.NetworkID{}, stmt.Key{}, crdt.NewModel())
-	if g.Guard, err = packguard.Open(packguard.Config{Path: filepath.Join(t.Dir, "marks"), Store: s, View: state.View}); err != nil {
+	if g.Rules, err = packaccess.Open(packaccess.Config{Path: filepath.Join(t.Dir, "marks"), Store: s, View: state.View}); err != nil {
 		return nil, nil, errors.Join(err, s.Close())
 	}
 	x, err := exchange.New(exchange.Config{

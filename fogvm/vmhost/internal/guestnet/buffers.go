@@ -19,9 +19,9 @@ const (
 	smallTCPBuffer = 128 << 10
 )
 
-// bufferGuard makes all buffers small once they hold a quarter of its limit. Beyond the limit, it resets the
+// bufferLimiter makes all buffers small once they hold a quarter of its limit. Beyond the limit, it resets the
 // connections that hold most.
-type bufferGuard struct {
+type bufferLimiter struct {
 	stack   *stack.Stack
 	limit   int64
 	onReset func()
@@ -32,7 +32,7 @@ type bufferGuard struct {
 }
 
 // count takes the bytes that enter the stack, so that an idle network costs nothing. It does not block.
-func (g *bufferGuard) count(bytes int) {
+func (g *bufferLimiter) count(bytes int) {
 	if g.stack != nil && g.unchecked.Add(int64(bytes)) >= g.limit/8 && g.checking.TryLock() {
 		g.unchecked.Store(0)
 		go func() {
@@ -47,7 +47,7 @@ type buffered struct {
 	bytes int64
 }
 
-func (g *bufferGuard) check() {
+func (g *bufferLimiter) check() {
 	var all []buffered
 	var sum int64
 	for _, e := range g.stack.RegisteredEndpoints() {
@@ -72,7 +72,7 @@ func (g *bufferGuard) check() {
 }
 
 // fit is also for each new connection.
-func (g *bufferGuard) fit(ep tcpip.Endpoint) {
+func (g *bufferLimiter) fit(ep tcpip.Endpoint) {
 	if o := ep.SocketOptions(); g.isTight.Load() && o.GetReceiveBufferSize() != smallTCPBuffer {
 		o.SetSendBufferSize(smallTCPBuffer, true)
 		o.SetReceiveBufferSize(smallTCPBuffer, true)

@@ -45,7 +45,7 @@ type forwarder struct {
 	fence    *Fence
 	log      *slog.Logger
 	shaper   shaper
-	buffers  bufferGuard
+	buffers  bufferLimiter
 	onFlow   func(Flow)         // may be nil
 	onLimit  func(limit string) // may be nil
 	dial     func(ctx context.Context, network, address string) (net.Conn, error)
@@ -69,7 +69,7 @@ func newForwarder(limits forwardLimits, cfg Config) *forwarder {
 
 // attachToStack makes f the handler of every packet in s that has no endpoint yet.
 func (f *forwarder) attachToStack(s *stack.Stack) {
-	f.buffers = bufferGuard{stack: s, limit: mostBuffered, onReset: func() { f.reportLimit(mostBuffered>>20, "MiB that wait for slow readers") }}
+	f.buffers = bufferLimiter{stack: s, limit: mostBuffered, onReset: func() { f.reportLimit(mostBuffered>>20, "MiB that wait for slow readers") }}
 	// The stack drops SYNs beyond this number. Every slot may wait for a silent address, and the
 	// further handshakes are refused at once.
 	handshakes := f.limits.tcp + 16

@@ -135,7 +135,7 @@ func (c shapedDatagrams) Write(p []byte) (int, error) {
 // shapedStream is the stack's end of a TCP connection of the guest.
 type shapedStream struct {
 	shapedDatagrams
-	buffers *bufferGuard
+	buffers *bufferLimiter
 }
 
 func (c shapedStream) Read(p []byte) (int, error) {

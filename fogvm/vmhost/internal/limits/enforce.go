@@ -19,7 +19,7 @@ type Network interface {
 type Monitor func(ctx context.Context, command string, arguments map[string]any, result any) error
 
 // Enforce applies the limits to one boot of the guest, and measures its use, until ctx ends.
-func (g *Guard) Enforce(ctx context.Context, network Network, qmp Monitor, log *slog.Logger) {
+func (g *Limiter) Enforce(ctx context.Context, network Network, qmp Monitor, log *slog.Logger) {
 	defer g.setUse(Rates{})
 	throttle, meter := diskThrottle{qmp: qmp}, useMeter{network: network, qmp: qmp}
 	tick := time.NewTicker(shareInterval)

@@ -1,13 +1,13 @@
-// Package limits slows the guests of strangers down, and carries their flows to the node's log. A Guard
-// works in each shim, a Sharer in formd, and one stream connects each Guard to the Sharer.
+// Package limits slows the guests of strangers down, and carries their flows to the node's log. A Limiter
+// works in each shim, a Sharer in formd, and one stream connects each Limiter to the Sharer.
 //
 // Guarantees:
 //   - The guests of strangers share each limit of the node. Each may always use an equal part, and may
 //     borrow what the others leave. A loan ends within about two seconds after its lender gets busy.
-//   - A Guard keeps its last limits while formd is away, and keeps flows until formd has saved them.
-//   - The Sharer does not trust a Guard. A false report cannot take another guest below an equal part.
+//   - A Limiter keeps its last limits while formd is away, and keeps flows until formd has saved them.
+//   - The Sharer does not trust a Limiter. A false report cannot take another guest below an equal part.
 //
-// Not guaranteed: a Guard enforces the limits, so a guest that has taken its shim over has none.
+// Not guaranteed: a Limiter enforces the limits, so a guest that has taken its shim over has none.
 package limits
 
 import (
@@ -45,7 +45,7 @@ func (l *Limits) ofNetwork() guestnet.Limits {
 	return guestnet.Limits{SendSpeed: l.SendSpeed, ReceiveSpeed: l.ReceiveSpeed, Connections: l.Connections, ClosedPorts: l.ClosedPorts}
 }
 
-// The stream has lines of JSON. The Guard begins with a hello, and reports after the first update.
+// The stream has lines of JSON. The Limiter begins with a hello, and reports after the first update.
 type (
 	hello struct {
 		Run   string    `json:"run"`   // random; identifies the shim
@@ -54,11 +54,11 @@ type (
 	update struct {
 		Limits *Limits `json:"limits"`           // nil: the guest's owner is no stranger
 		Shared bool    `json:"shared,omitempty"` // the Sharer needs report.Use
-		Saved  uint64  `json:"saved,omitempty"`  // the report.Mark up to which the Guard may forget flows
+		Saved  uint64  `json:"saved,omitempty"`  // the report.Mark up to which the Limiter may forget flows
 	}
 	report struct {
 		Flows   []guestnet.Flow `json:"flows,omitempty"`
-		Dropped []span          `json:"dropped,omitempty"` // times of flows that the Guard had no room for
+		Dropped []span          `json:"dropped,omitempty"` // times of flows that the Limiter had no room for
 		Mark    uint64          `json:"mark,omitempty"`
 		More    bool            `json:"more,omitempty"` // further flows are waiting
 		Use     Rates           `json:"use,omitzero"`

@@ -88,9 +88,9 @@ func (n *testNode) who(at time.Time) string {
 	return strings.Join(words, "; ")
 }
 
-// testGuest is a Guard with a model of a network and of a QEMU with two disks.
+// testGuest is a Limiter with a model of a network and of a QEMU with two disks.
 type testGuest struct {
-	*Guard
+	*Limiter
 	owner string
 
 	mu        sync.Mutex
@@ -102,7 +102,7 @@ type testGuest struct {
 }
 
 func (n *testNode) startGuest(owner string) *testGuest {
-	g := &testGuest{Guard: NewGuard(n.sharer.FirstLimits(owner)), owner: owner, throttled: map[any]bool{}}
+	g := &testGuest{Limiter: NewLimiter(n.sharer.FirstLimits(owner)), owner: owner, throttled: map[any]bool{}}
 	go g.Enforce(n.Context(), g, g.monitor, discard)
 	n.connect(g)
 	return g

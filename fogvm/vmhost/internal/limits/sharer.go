@@ -124,7 +124,7 @@ func (s *Sharer) divide() (busy bool) {
 	return busy
 }
 
-// FollowOlder notes in the log that a guest's shim has no Guard, if its owner is a stranger. It then calls warn. It
+// FollowOlder notes in the log that a guest's shim has no Limiter, if its owner is a stranger. It then calls warn. It
 // returns when ctx ends. run identifies the shim.
 func (s *Sharer) FollowOlder(ctx context.Context, guest flowlog.Guest, run string, since time.Time, warn func()) {
 	if s.policy.IsStranger(guest.Owner) {
@@ -137,7 +137,7 @@ func (s *Sharer) FollowOlder(ctx context.Context, guest flowlog.Guest, run strin
 // ErrFollowed means that the Sharer has another stream to the same shim.
 var ErrFollowed = errors.New("the shim has a stream already")
 
-// Follow talks to a Guard until c or ctx ends. It closes c, and returns nil after the Guard's last report.
+// Follow talks to a Limiter until c or ctx ends. It closes c, and returns nil after the Limiter's last report.
 func (s *Sharer) Follow(ctx context.Context, c net.Conn, guest flowlog.Guest) error {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()

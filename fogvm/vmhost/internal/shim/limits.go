@@ -20,7 +20,7 @@ func (s *shim) passHeadroom(bytes int64) error {
 // enforceLimits works for one boot, until ctx ends.
 func (s *shim) enforceLimits(ctx context.Context, network limits.Network, m *qemuProcess) {
 	if wakeup.Wait(ctx, m.monitorReady) {
-		s.guard.Enforce(ctx, network, m.qmp.Query, s.log)
+		s.limiter.Enforce(ctx, network, m.qmp.Query, s.log)
 	}
 }
 
@@ -37,6 +37,6 @@ func (s *shim) shape(stream net.Conn, err error) (net.Conn, error) {
 
 func (s *shim) serveLimits(ctx context.Context, c *shimwire.Conn) {
 	if s.sendReply(c, nil) {
-		s.guard.Serve(ctx, c)
+		s.limiter.Serve(ctx, c)
 	}
 }

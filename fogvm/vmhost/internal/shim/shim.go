@@ -81,7 +81,7 @@ type shim struct {
 	refused chan string // by egress
 	mesh    guestnet.Mesh
 	traffic trafficCounter
-	guard   *limits.Guard
+	limiter *limits.Limiter
 	public  atomic.Pointer[[]netip.Addr] // of the formd that has adopted the VM; nil: none has
 
 	secretsMu      sync.Mutex         // orders the sending of secrets; lock before mu
@@ -91,7 +91,7 @@ type shim struct {
 
 // run boots the VM, also after each reboot, and wakes it. It returns why the VM ended; nil: a requested stop.
 func (s *shim) run(ctx context.Context) error {
-	defer s.guard.Finish()
+	defer s.limiter.Finish()
 	for {
 		s.updateStatus(func(st *vmspec.Status) {
 			st.PID = 0
@@ -124,7 +124,7 @@ func (s *shim) publicAddresses() []netip.Addr {
 }
 
 func (s *shim) bootOnce(ctx context.Context) (again bool, reason error) {
-	vn, err := guestnet.NewNetwork(guestnet.Config{Egress: s.spec.Egress, HidesLAN: s.spec.HidesLAN, Limits: s.guard.NetworkLimits(), OnFlow: s.guard.AddFlow,
+	vn, err := guestnet.NewNetwork(guestnet.Config{Egress: s.spec.Egress, HidesLAN: s.spec.HidesLAN, Limits: s.limiter.NetworkLimits(), OnFlow: s.limiter.AddFlow,
 		Fence: &s.egress, Public: s.publicAddresses, Memory: s.spec.VM.MemoryBytes, OnLimit: s.limitReporter(), Logger: s.log})
 	if err != nil {
 		return false, err

@@ -137,7 +137,7 @@ const (
 	OpFence     = "fence"     // replaces the fence; shims of released versions refuse it
 	OpSleep     = "sleep"     // replaces the rule for sleep; shims of released versions refuse it
 	OpHurry     = "hurry"     // see sleep.Gate.Hurry
-	OpLimits    = "limits"    // the stream between a limits.Sharer and the shim's Guard; shims of released versions refuse it
+	OpLimits    = "limits"    // the stream between a limits.Sharer and the shim's Limiter; shims of released versions refuse it
 	OpGrow      = "grow"      // enlarges the disks of the running guest to Grow
 	OpLog       = "log"       // one call of a logged.Remote
 	OpBeginLog  = "begin-log" // begins the log of a VM that has started beside another

@@ -48,7 +48,7 @@ type Dial func(ctx context.Context) (net.Conn, error)
 type Gate struct {
 	ruleOf  func(instance string) Rule
 	log     *slog.Logger
-	guarded *sitelink.Queue
+	locked  *sitelink.Queue
 	hashing chan struct{} // has a token while a hash is computed
 
 	mu    sync.Mutex
@@ -58,7 +58,7 @@ type Gate struct {
 
 // New returns a Gate. ruleOf is called for each write to a guest, so it must be fast.
 func New(ruleOf func(instance string) Rule, log *slog.Logger) *Gate {
-	return &Gate{ruleOf: ruleOf, log: log, guarded: sitelink.NewQueue(&net.UnixAddr{Name: "sitegate"}), hashing: make(chan struct{}, 1),
+	return &Gate{ruleOf: ruleOf, log: log, locked: sitelink.NewQueue(&net.UnixAddr{Name: "sitegate"}), hashing: make(chan struct{}, 1),
 		locks: map[string]*lock{}, conns: map[*conn]struct{}{}}
 }
 
@@ -78,7 +78,7 @@ func (g *Gate) Run(ctx context.Context) error {
 		ErrorLog:    slog.NewLogLogger(g.log.Handler(), slog.LevelDebug),
 	}
 	defer context.AfterFunc(ctx, func() { _ = s.Close() })() // Serve reports the end
-	err := s.Serve(g.guarded)
+	err := s.Serve(g.locked)
 	if ctx.Err() == nil {
 		return err
 	}
@@ -112,7 +112,7 @@ func (g *Gate) Connect(ctx context.Context, instance string, port int, dial Dial
 	if c.lock != nil {
 		near, far := net.Pipe()
 		c.Conn = near
-		g.guarded.Push(newLink(far, c.lock, func() Rule { return g.ruleOf(instance) }, dial, g.log))
+		g.locked.Push(newLink(far, c.lock, func() Rule { return g.ruleOf(instance) }, dial, g.log))
 	}
 	g.mu.Lock()
 	defer g.mu.Unlock()

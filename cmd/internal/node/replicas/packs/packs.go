@@ -13,7 +13,7 @@ import (
 	"github.com/ipfs/go-cid"
 	"github.com/libp2p/go-libp2p/core/peer"
 
-	"github.com/formthefog/formation/cmd/internal/node/replicas/packguard"
+	"github.com/formthefog/formation/cmd/internal/node/replicas/packaccess"
 	"github.com/formthefog/formation/cmd/internal/node/replicas/published"
 	"github.com/formthefog/formation/cmd/internal/node/replicas/reconcile"
 	"github.com/formthefog/formation/cmd/internal/node/replicas/uploads"
@@ -28,7 +28,7 @@ import (
 type Config struct {
 	Store     *store.Store
 	Terms     *terms.Terms
-	Guard     *packguard.Guard
+	Access    *packaccess.Rules
 	Catalogue *published.Catalogue
 	Fetch     func(ctx context.Context, pack cid.Cid, from []peer.ID, report func(store.Progress)) error
 	Offer     func() uint64 // the bytes of disk that the node offers
@@ -115,7 +115,7 @@ func (c *Service) download(ctx context.Context, owner stmt.Key, text string, r a
 	}
 	err = c.cfg.Fetch(ctx, id, from, report)
 	if err == nil && r.Proof != "" && !owner.IsZero() {
-		err = c.cfg.Guard.Receive(ctx, owner, id, r.Proof)
+		err = c.cfg.Access.Receive(ctx, owner, id, r.Proof)
 	}
 	if err == nil && packages.Defined() {
 		err = c.cfg.Store.FetchPackages(ctx, id, packages, from, report)

@@ -21,7 +21,7 @@ import (
 	"github.com/ipfs/go-cid"
 	ipld "github.com/ipfs/go-ipld-format"
 
-	"github.com/formthefog/formation/cmd/internal/node/replicas/packguard"
+	"github.com/formthefog/formation/cmd/internal/node/replicas/packaccess"
 	"github.com/formthefog/formation/cmd/internal/protocol/packproof"
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/stmt"
@@ -198,7 +198,7 @@ func (c *Catalogue) listPackages(ctx context.Context, v *crdt.View, packs map[ci
 // if the publication's proof is wrong.
 func (c *Catalogue) findPackages(ctx context.Context, pack, root cid.Cid, p crdt.Publication) (*store.Share, error) {
 	block, err := c.cfg.Store.Blocks().Get(ctx, pack)
-	if err != nil || !packguard.IsProven(p, block.RawData()) {
+	if err != nil || !packaccess.IsProven(p, block.RawData()) {
 		return nil, err
 	}
 	if has, err := c.cfg.Store.Blocks().Has(ctx, root); !has {
@@ -223,7 +223,7 @@ func (c *Catalogue) findPackages(ctx context.Context, pack, root cid.Cid, p crdt
 // findShare returns nil if the store lacks some of the pack, or if the publication's proof is wrong.
 func (c *Catalogue) findShare(ctx context.Context, id cid.Cid, p crdt.Publication) (*store.Share, error) {
 	block, err := c.cfg.Store.Blocks().Get(ctx, id)
-	if ipld.IsNotFound(err) || err == nil && !packguard.IsProven(p, block.RawData()) {
+	if ipld.IsNotFound(err) || err == nil && !packaccess.IsProven(p, block.RawData()) {
 		return nil, nil
 	}
 	if known, ok := c.list.Packs[id]; ok || err != nil {

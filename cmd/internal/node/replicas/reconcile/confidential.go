@@ -166,8 +166,8 @@ func keeperID(owner stmt.Key, base cid.Cid) string {
 
 func (r *Reconciler) defineKeeper(ctx context.Context, s *appspec.Spec, pack string) (vm vmspec.VM, roots custody.Roots, err error) {
 	rt, err := r.loadRuntime(ctx, pack)
-	if guard, has := r.cfg.Content.(PackGuard); has && err == nil {
-		err = guard.CheckUse(ctx, s.Owner, cid.MustParse(pack)) // loadRuntime has parsed it
+	if access, has := r.cfg.Content.(PackAccess); has && err == nil {
+		err = access.CheckUse(ctx, s.Owner, cid.MustParse(pack)) // loadRuntime has parsed it
 	}
 	if err == nil {
 		err = checkProtection(s, rt.pack)

@@ -37,8 +37,8 @@ type Content interface {
 	List(ctx context.Context) ([]store.Info, error)
 }
 
-// PackGuard is an optional part of Content.
-type PackGuard interface {
+// PackAccess is an optional part of Content.
+type PackAccess interface {
 	// CheckUse returns an error if a pack that is here must not run for an owner.
 	CheckUse(ctx context.Context, owner stmt.Key, pack cid.Cid) error
 }

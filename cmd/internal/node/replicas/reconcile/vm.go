@@ -293,8 +293,8 @@ func defineVM(ctx context.Context, content Content, cache *rootCache, s *appspec
 	if err != nil {
 		return vmspec.VM{}, err
 	}
-	if guard, has := content.(PackGuard); has {
-		if err := guard.CheckUse(ctx, s.Owner, c); err != nil {
+	if access, has := content.(PackAccess); has {
+		if err := access.CheckUse(ctx, s.Owner, c); err != nil {
 			return vmspec.VM{}, fmt.Errorf("pack %s: %w", c, err)
 		}
 	}

@@ -261,11 +261,11 @@ func (st *State) chooseFallback(ctx context.Context, s *appspec.Spec, e Edit) {
 	switch {
 	case e.Trial != nil:
 		serving.works = serving.works && *e.Trial > 0
-		WarnUnguarded(ctx, s.Name, serving.Guard(s, st.listReplacedSecrets(e), *e.Trial))
+		WarnNoFallback(ctx, s.Name, serving.SetFallback(s, st.listReplacedSecrets(e), *e.Trial))
 		s.Fallback.AllowsConflicts = e.AllowsConflicts && s.HasFallback()
 	case s.ReleaseID() != st.Spec.ReleaseID() && s.Fallback.From != 0 && !staysUndone:
 		serving.works = serving.IsFallback
-		WarnUnguarded(ctx, s.Name, serving.Guard(s, nil, s.Fallback.Within()))
+		WarnNoFallback(ctx, s.Name, serving.SetFallback(s, nil, s.Fallback.Within()))
 	}
 }
 

@@ -106,8 +106,8 @@ func (r ServingRelease) findSecrets(current, kept, unnamed []crdt.Secret) []crdt
 // nodes say that it still serves, so it lasts for one release.
 var errFallbackEnds = errors.New("the last release has not passed its trial, and a confidential instance gives its key to no earlier one")
 
-// Guard makes r the fallback of s, a changed spec. changed are the secrets that change with s.
-func (r ServingRelease) Guard(s *appspec.Spec, changed []appspec.FormerSecret, within time.Duration) error {
+// SetFallback makes r the fallback of s, a changed spec. changed are the secrets that change with s.
+func (r ServingRelease) SetFallback(s *appspec.Spec, changed []appspec.FormerSecret, within time.Duration) error {
 	if !r.works || s.ReleaseID() == r.Spec.ReleaseID() || s.Partition != r.Spec.Partition || len(s.HeldFor)+len(r.Spec.HeldFor) > 0 {
 		s.Fallback = appspec.Fallback{}
 		return nil
@@ -125,8 +125,8 @@ func (r ServingRelease) Guard(s *appspec.Spec, changed []appspec.FormerSecret, w
 	return s.SetFallback(&r.Spec, secrets, within)
 }
 
-// GuardShipped is Guard for a ship, which may leave the latest release as it is. An undone one is then tried again.
-func (r ServingRelease) GuardShipped(latest appspec.Spec, s *appspec.Spec, changed []appspec.FormerSecret, within time.Duration, noRollback bool) error {
+// SetShippedFallback is SetFallback for a ship, which may leave the latest release as it is. An undone one is then tried again.
+func (r ServingRelease) SetShippedFallback(latest appspec.Spec, s *appspec.Spec, changed []appspec.FormerSecret, within time.Duration, noRollback bool) error {
 	switch unchanged := s.ReleaseID() == latest.ReleaseID(); {
 	case unchanged && !r.IsFallback && !(noRollback && s.IsConfidential()):
 		return nil
@@ -138,11 +138,11 @@ func (r ServingRelease) GuardShipped(latest appspec.Spec, s *appspec.Spec, chang
 	case unchanged:
 		s.Restart++
 	}
-	return r.Guard(s, changed, within)
+	return r.SetFallback(s, changed, within)
 }
 
-// WarnUnguarded warns of an error from [ServingRelease.Guard], unless it is nil.
-func WarnUnguarded(ctx context.Context, name string, err error) {
+// WarnNoFallback warns of an error from [ServingRelease.SetFallback], unless it is nil.
+func WarnNoFallback(ctx context.Context, name string, err error) {
 	if errors.Is(err, errFallbackEnds) {
 		progress.Warn(ctx, client.KindConfidential, "the nodes cannot undo this release if it fails: %v\nhint: to keep the earlier one as the fallback next time, first run: {form rollback %s}", err, name)
 	} else if err != nil {

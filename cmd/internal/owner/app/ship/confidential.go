@@ -33,7 +33,7 @@ func planGrant(ctx context.Context, c *client.Client, p *Plan, owner stmt.Key, n
 	} else if len(records) > 0 {
 		v, err := c.LoadSpecs(ctx, owner)
 		if err == nil {
-			err = c.GuardName(ctx, v, owner, name, p.Before.ID, p.IsNew() && isConfidential)
+			err = c.CheckName(ctx, v, owner, name, p.Before.ID, p.IsNew() && isConfidential)
 		}
 		if err != nil {
 			return nil, err

@@ -25,8 +25,8 @@ import (
 // one.
 const DefaultReadyWithin = plan.DefaultBesideLimit
 
-// guardRelease sets the fallback of a spec that a ship has changed.
-func (p *Plan) guardRelease(s *appspec.Spec, serving edit.ServingRelease, within time.Duration) error {
+// setFallback sets the fallback of a spec that a ship has changed.
+func (p *Plan) setFallback(s *appspec.Spec, serving edit.ServingRelease, within time.Duration) error {
 	var changed []appspec.FormerSecret
 	for _, name := range p.Secrets {
 		if !release.IsAppSecret(name) {
@@ -38,7 +38,7 @@ func (p *Plan) guardRelease(s *appspec.Spec, serving edit.ServingRelease, within
 		}
 		changed = append(changed, former)
 	}
-	return serving.GuardShipped(p.Before, s, changed, within, p.request.NoRollback)
+	return serving.SetShippedFallback(p.Before, s, changed, within, p.request.NoRollback)
 }
 
 // warnKeptSettings names the variables and secrets that a ship takes over from an undone release, which they may have

@@ -59,7 +59,7 @@ type planner struct {
 	leaving []stmt.Key
 	domains []string
 
-	unguarded error // why the nodes could not undo the release
+	whyNoFallback error // why the nodes could not undo the release
 }
 
 func (pl *planner) fillPlan(ctx context.Context) error {
@@ -267,7 +267,7 @@ func (pl *planner) reviewPlan(ctx context.Context) error {
 	}
 	noteShip(ctx, pl.c, p)
 	warnKeptSettings(ctx, pl.serving, p)
-	edit.WarnUnguarded(ctx, pl.name, pl.unguarded)
+	edit.WarnNoFallback(ctx, pl.name, pl.whyNoFallback)
 	return checkPlanRights(ctx, pl.c, p)
 }
 
@@ -325,7 +325,7 @@ func (pl *planner) changeSpec(s *appspec.Spec) {
 	s.Leaving, s.Domains = pl.leaving, pl.domains
 	setCopies(s, pl.copies)
 	if !p.IsNew() {
-		pl.unguarded = p.guardRelease(s, pl.serving, cmp.Or(r.ReadyWithin, ReadyLimitOf(pl.now, p.Root)))
+		pl.whyNoFallback = p.setFallback(s, pl.serving, cmp.Or(r.ReadyWithin, ReadyLimitOf(pl.now, p.Root)))
 		if s.HasFallback() && s.ReleaseID() != p.Before.ReleaseID() {
 			s.Fallback.AllowsConflicts = r.KeepDisk
 		}

@@ -158,9 +158,9 @@ func (c *Client) RecordsCalled(ctx context.Context, owner stmt.Key, word string)
 	}), err
 }
 
-// GuardName fails if a word stands for a confidential instance that v lacks, or if the node offers another instance
+// CheckName fails if a word stands for a confidential instance that v lacks, or if the node offers another instance
 // for it. id is that instance. It is "" for a new one, which is confidential if mayBeNew.
-func (c *Client) GuardName(ctx context.Context, v *crdt.View, owner stmt.Key, word, id string, mayBeNew bool) error {
+func (c *Client) CheckName(ctx context.Context, v *crdt.View, owner stmt.Key, word, id string, mayBeNew bool) error {
 	records, err := c.RecordsCalled(ctx, owner, word)
 	if err != nil || len(records) == 0 {
 		return err

@@ -71,13 +71,13 @@ func (c *Client) verifyFound(ctx context.Context, h Ref, i api.Instance) (api.In
 	}
 	v, err := c.LoadSpecs(ctx, owner)
 	if err == nil {
-		err = c.GuardName(ctx, v, owner, h.Name, i.ID, false)
+		err = c.CheckName(ctx, v, owner, h.Name, i.ID, false)
 	}
 	if err == nil && i.Owner != owner {
 		_, err = c.LoadSpecs(ctx, i.Owner)
 	}
 	if err == nil && isAddress(h.Name) && c.KnownGrant(i.ID) == nil {
-		err = c.guardAddress(owner, h.Name, i)
+		err = c.checkAddress(owner, h.Name, i)
 	}
 	if err != nil {
 		return api.Instance{}, err
@@ -96,8 +96,8 @@ func (c *Client) verifyFound(ctx context.Context, h Ref, i api.Instance) (api.In
 	return i, nil
 }
 
-// guardAddress fails if an address that a node ascribes to an ordinary instance may be that of a confidential one.
-func (c *Client) guardAddress(owner stmt.Key, address string, i api.Instance) error {
+// checkAddress fails if an address that a node ascribes to an ordinary instance may be that of a confidential one.
+func (c *Client) checkAddress(owner stmt.Key, address string, i api.Instance) error {
 	records, err := c.memory.List(owner)
 	if err != nil || !slices.ContainsFunc(records, func(r grant.Record) bool { return !r.Deleted }) {
 		return err

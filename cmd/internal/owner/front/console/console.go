@@ -1,6 +1,6 @@
 // Package console serves the web console on the user's own machine, where it signs with the user's key.
 //
-// Guarantees: it listens only on loopback. One guard stands before every route. A caller without a
+// Guarantees: it listens only on loopback. One check of access stands before every route. A caller without a
 // token gets the page's own files, and nothing about the swarm. A token comes only from a link,
 // and a link works once. The console sets no cookie, and its page can load nothing from elsewhere.
 //
@@ -122,7 +122,7 @@ func (c *Console) Run(ctx context.Context) error {
 		c.serving.Go(func() { c.runShared(ctx, s) })
 	}
 	server := &http.Server{
-		Handler: http.HandlerFunc(c.guard), BaseContext: func(net.Listener) context.Context { return ctx },
+		Handler: http.HandlerFunc(c.checkAccess), BaseContext: func(net.Listener) context.Context { return ctx },
 		ReadHeaderTimeout: 10 * time.Second, IdleTimeout: time.Minute, MaxHeaderBytes: 256 << 10, // other local servers' cookies arrive here too
 		ErrorLog: slog.NewLogLogger(c.cfg.Logger.Handler(), slog.LevelDebug),
 		ConnState: func(_ net.Conn, state http.ConnState) {

@@ -21,7 +21,7 @@ const writeTimeout = 30 * time.Second
 // closeSawEnd is the code with which a page closes its socket after the last frame. No browser sends it by itself.
 const closeSawEnd = 4000
 
-// upgrader accepts every origin, because guard has checked it.
+// upgrader accepts every origin, because checkAccess has checked it.
 var upgrader = websocket.Upgrader{Subprotocols: []string{subprotocol}, EnableCompression: true, CheckOrigin: func(*http.Request) bool { return true }}
 
 // serveSocket serves a route that lasts. Browsers allow only six HTTP connections to a server, but

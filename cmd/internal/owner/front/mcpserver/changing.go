@@ -98,7 +98,7 @@ func (s *Server) scale(ctx context.Context, c *client.Client, in scaleInput) (ou
 	if err != nil {
 		return outcome{}, err
 	}
-	return s.guard(ctx, c, risk{
+	return s.runWithRisk(ctx, c, risk{
 		instance: i, keepsReplicas: in.Replicas,
 		action:  fmt.Sprintf("Scale %s to %s", wholeName(i), phrase.Count(in.Replicas, "replica")),
 		command: s.command("scale", wholeName(i), strconv.Itoa(in.Replicas)),
@@ -141,8 +141,8 @@ func (s *Server) checkpoint(ctx context.Context, c *client.Client, in checkpoint
 		return outcome{}, err
 	}
 	name := cmp.Or(in.Name, time.Now().Format("2006-01-02-150405"))
-	if strings.HasPrefix(name, guardPrefix) { // it would displace those that the server has made
-		return outcome{}, usererr.Errorf(api.ExitUsage, "names that start with %s are reserved", guardPrefix).Hint("choose another name")
+	if strings.HasPrefix(name, agentPrefix) { // it would displace those that the server has made
+		return outcome{}, usererr.Errorf(api.ExitUsage, "names that start with %s are reserved", agentPrefix).Hint("choose another name")
 	}
 	if err := checkpoints.Create(ctx, c, i, replicas, name, false); err != nil {
 		return outcome{}, err
@@ -213,7 +213,7 @@ func (s *Server) delete(ctx context.Context, c *client.Client, in instanceInput)
 	if err != nil {
 		return outcome{}, err
 	}
-	return s.guard(ctx, c, risk{instance: i, deletes: true, action: "Delete " + wholeName(i), command: s.command("rm", wholeName(i))},
+	return s.runWithRisk(ctx, c, risk{instance: i, deletes: true, action: "Delete " + wholeName(i), command: s.command("rm", wholeName(i))},
 		func(ctx context.Context, c *client.Client) (outcome, error) {
 			n, err := lifecycle.Delete(ctx, c, i)
 			if n == 0 {

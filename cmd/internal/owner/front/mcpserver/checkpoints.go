@@ -19,12 +19,12 @@ import (
 )
 
 // The server makes two series of checkpoints: before disks are replaced, and before commands. It keeps
-// guardsKept of each, because a replica may have only 16 checkpoints.
+// checkpointsKept of each, because a replica may have only 16 checkpoints.
 const (
-	guardPrefix = "agent-"
-	execPrefix  = guardPrefix + "exec-"
-	guardsKept  = 3
-	stampLayout = "20060102-150405.000"
+	agentPrefix     = "agent-"
+	execPrefix      = agentPrefix + "exec-"
+	checkpointsKept = 3
+	stampLayout     = "20060102-150405.000"
 	// One checkpoint serves the commands of execInterval.
 	execInterval = 10 * time.Minute
 )
@@ -112,14 +112,14 @@ func pruneSeries(ctx context.Context, c *client.Client, i api.Instance, replicas
 	}
 }
 
-// surplusOf returns the names in a series that exceed guardsKept. Of those before commands, the first of the last
+// surplusOf returns the names in a series that exceed checkpointsKept. Of those before commands, the first of the last
 // 24 hours stays, because an agent may go on working for hours after its mistake.
 func surplusOf(prefix string, names []string, now time.Time) []string {
 	names = slices.DeleteFunc(slices.Compact(slices.Sorted(slices.Values(names))), func(name string) bool {
 		_, ok := madeAt(prefix, name)
 		return !ok
 	})
-	surplus := max(0, len(names)-guardsKept)
+	surplus := max(0, len(names)-checkpointsKept)
 	first := slices.IndexFunc(names, func(name string) bool {
 		at, _ := madeAt(prefix, name)
 		return now.Sub(at) < 24*time.Hour

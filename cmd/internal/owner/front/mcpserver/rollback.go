@@ -41,7 +41,7 @@ func (s *Server) rollback(ctx context.Context, c *client.Client, in rollbackInpu
 	request.Pack = step.Pack
 	r := rollbackRisk(i, step)
 	r.command = s.command("disk", "rollback", wholeName(i), strconv.Itoa(step.Back))
-	return s.guard(ctx, c, r, func(ctx context.Context, c *client.Client) (outcome, error) {
+	return s.runWithRisk(ctx, c, r, func(ctx context.Context, c *client.Client) (outcome, error) {
 		done, err := rollback.ToPack(withoutSettings(ctx), c, request)
 		switch {
 		case done.Pack == "":
@@ -71,7 +71,7 @@ func (s *Server) returnToRelease(ctx context.Context, c *client.Client, i api.In
 	if p.Disks == rollback.DisksEmpty {
 		r.details = slices.Insert(r.details, 0, "It starts with empty disks.")
 	}
-	return s.guard(ctx, c, r, func(ctx context.Context, c *client.Client) (outcome, error) {
+	return s.runWithRisk(ctx, c, r, func(ctx context.Context, c *client.Client) (outcome, error) {
 		done, err := rollback.ToRelease(withoutSettings(ctx), c, request)
 		if done == nil {
 			return outcome{}, err

@@ -237,7 +237,7 @@ func (s *Server) ship(ctx context.Context, c *client.Client, in shipInput) (outc
 	if removesCopies > 0 {
 		keepsCopies = p.After.WantedCopies()
 	}
-	return s.guard(ctx, c, risk{
+	return s.runWithRisk(ctx, c, risk{
 		instance: i, replacesDisks: p.ReplacesDisk, keepsReplicas: p.After.Replicas, keepsCopies: keepsCopies, hides: hides, givesUp: p.NewEphemeral,
 		dropsCommits: in.DropCommits, hasPack: hasPack, details: details,
 		action: fmt.Sprintf("Ship %s %s to %s, as pack %s with %s", in.sourceKind(source), quoteForPerson(source), i.Name,

@@ -1,8 +1,8 @@
 // Package route has the kinds of calls that the console's pages can make. A package that serves a
-// page returns a list of Routes, and package console puts its guard around them.
+// page returns a list of Routes, and package console checks access before them.
 //
 // Guarantees: a route's input is decoded strictly, and a route has no access to HTTP. So it cannot
-// bypass the guard, set a cookie or send anything but JSON.
+// bypass that check, set a cookie or send anything but JSON.
 package route
 
 import (

@@ -34,7 +34,7 @@ type risk struct {
 	hides         []string // folders whose present content the app would no longer see
 	givesUp       []string // paths that become ephemeral
 	dropsCommits  bool
-	blank         []int    // the slots that have no data, as their guests say; guard sets it
+	blank         []int    // the slots that have no data, as their guests say; runWithRisk sets it
 	keepsCopies   int      // the number of copies afterwards, with the holder's, if that is fewer; otherwise 0
 	hasPack       bool     // the agent's store has the pack that serves now
 	action        string   // starts the question
@@ -51,9 +51,9 @@ type protection struct {
 	scaleBack  []string // the one among them that brings removed replicas back, if any
 }
 
-// guard makes a change at once if it discards no data. Otherwise it proposes the change, or refuses it if
+// runWithRisk makes a change at once if it discards no data. Otherwise it proposes the change, or refuses it if
 // the data could not be brought back.
-func (s *Server) guard(ctx context.Context, c *client.Client, r risk, change func(context.Context, *client.Client) (outcome, error)) (outcome, error) {
+func (s *Server) runWithRisk(ctx context.Context, c *client.Client, r risk, change func(context.Context, *client.Client) (outcome, error)) (outcome, error) {
 	i := r.instance
 	if !r.deletes && !r.replacesDisks && !r.dropsCommits && len(r.hides)+len(r.givesUp) == 0 && r.keepsCopies == 0 && r.keepsReplicas >= i.Desired.Replicas {
 		return change(ctx, c)
@@ -96,10 +96,10 @@ func (s *Server) guard(ctx context.Context, c *client.Client, r risk, change fun
 			}
 			out.wayBack = slices.Concat(s.wayBackAfter(out, i, p), restores)
 			if checkpoint != "" {
-				progress.Note(ctx, client.KindDisk, "checkpoint %s has the data from before this change; the last %d such checkpoints are kept", checkpoint, guardsKept)
+				progress.Note(ctx, client.KindDisk, "checkpoint %s has the data from before this change; the last %d such checkpoints are kept", checkpoint, checkpointsKept)
 			}
 			if checkpoint != "" && out.result != nil {
-				pruneSeries(ctx, c, i, p.checkpoint, guardPrefix)
+				pruneSeries(ctx, c, i, p.checkpoint, agentPrefix)
 			}
 			return out, err
 		},
@@ -330,7 +330,7 @@ func (s *Server) protect(ctx context.Context, c *client.Client, r risk, p protec
 		restores = append(restores, s.command(words...))
 	}
 	if len(p.checkpoint) > 0 {
-		if checkpoint, err = makeCheckpoint(ctx, c, i, p.checkpoint, guardPrefix); err != nil {
+		if checkpoint, err = makeCheckpoint(ctx, c, i, p.checkpoint, agentPrefix); err != nil {
 			return nil, "", stoppedBy(err, "the checkpoint failed").Hint("to do it without a checkpoint, the person can run: %s", r.command)
 		}
 	}

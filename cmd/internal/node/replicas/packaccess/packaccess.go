@@ -1,10 +1,10 @@
-// Package packguard keeps each pack from everybody but its owners and the nodes that run it or keep it.
+// Package packaccess keeps each pack from everybody but its owners and the nodes that run it or keep it.
 //
-// A pack's CID is public, but the CIDs of its layers are only in its root block. So the guard decides
+// A pack's CID is public, but the CIDs of its layers are only in its root block. So this package decides
 // who gets that block, and for whom the node runs the pack. An owner is entitled to a pack if it is the
 // pack's author, or has shown a proof. A pack is private unless an entitled owner has published it. Bases are
 // never private. See decision 0054.
-package packguard
+package packaccess
 
 import (
 	"context"
@@ -29,7 +29,7 @@ import (
 // ErrPrivate means that an owner is not entitled to a private pack.
 var ErrPrivate = errors.New("it is private to another owner")
 
-// Config has the dependencies of a Guard.
+// Config has the dependencies of the Rules.
 type Config struct {
 	Path          string // of the file with the marks
 	Store         *store.Store
@@ -38,8 +38,8 @@ type Config struct {
 	RemovedDevice func(owner, key stmt.Key) bool
 }
 
-// Guard is safe for concurrent use.
-type Guard struct {
+// Rules is safe for concurrent use.
+type Rules struct {
 	cfg Config
 
 	mu        sync.Mutex
@@ -50,8 +50,8 @@ type Guard struct {
 }
 
 // Open loads the marks that earlier runs have saved.
-func Open(c Config) (*Guard, error) {
-	g := &Guard{cfg: c}
+func Open(c Config) (*Rules, error) {
+	g := &Rules{cfg: c}
 	if err := jsonfile.ReadIfExists(c.Path, &g.marks); err != nil {
 		return nil, fmt.Errorf("%s: %w; repair the file, or delete it: owners may then have to send the packs of earlier releases again", c.Path, err)
 	}
@@ -59,7 +59,7 @@ func Open(c Config) (*Guard, error) {
 }
 
 // indexView brings the indexes up to date. The caller holds mu.
-func (g *Guard) indexView() {
+func (g *Rules) indexView() {
 	v := g.cfg.View()
 	if v == g.indexed {
 		return
@@ -93,7 +93,7 @@ func (s standing) isEntitled(owner stmt.Key) bool {
 }
 
 // assess returns store.ErrNotFound if c is not a pack of the store.
-func (g *Guard) assess(ctx context.Context, c cid.Cid) (s standing, err error) {
+func (g *Rules) assess(ctx context.Context, c cid.Cid) (s standing, err error) {
 	c = packproof.RootOf(c)
 	root, err := g.cfg.Store.Pack(ctx, c)
 	if err != nil {
@@ -131,7 +131,7 @@ func IsProven(p crdt.Publication, rootBlock []byte) bool {
 }
 
 // MayBePrivate implements store.Privacy.
-func (g *Guard) MayBePrivate(pack cid.Cid) bool {
+func (g *Rules) MayBePrivate(pack cid.Cid) bool {
 	s, err := g.assess(context.Background(), pack)
 	return err != nil || s.isPrivate
 }
@@ -144,7 +144,7 @@ type Asker struct {
 }
 
 // MayGet reports whether a peer may have a block. Of the blocks in the store, it refuses only the root blocks of private packs.
-func (g *Guard) MayGet(ctx context.Context, a Asker, block cid.Cid) bool {
+func (g *Rules) MayGet(ctx context.Context, a Asker, block cid.Cid) bool {
 	s, err := g.assess(ctx, block)
 	switch {
 	case err != nil:
@@ -164,7 +164,7 @@ const (
 )
 
 // AwaitRight is MayGet that gives a node's claim time to arrive.
-func (g *Guard) AwaitRight(ctx context.Context, a Asker, block cid.Cid) bool {
+func (g *Rules) AwaitRight(ctx context.Context, a Asker, block cid.Cid) bool {
 	ctx, cancel := context.WithTimeout(ctx, claimDelay)
 	defer cancel()
 	for judged := g.cfg.View(); !g.MayGet(ctx, a, block); judged = g.cfg.View() {
@@ -180,7 +180,7 @@ func (g *Guard) AwaitRight(ctx context.Context, a Asker, block cid.Cid) bool {
 	return true
 }
 
-func (g *Guard) isHost(s standing, node stmt.Key) bool {
+func (g *Rules) isHost(s standing, node stmt.Key) bool {
 	if node.IsZero() || len(s.users) == 0 {
 		return false
 	}
@@ -189,7 +189,7 @@ func (g *Guard) isHost(s standing, node stmt.Key) bool {
 }
 
 // mayRead reports whether a session is that of an entitled owner, with a key that may read the pack.
-func (g *Guard) mayRead(s standing, a Asker) bool {
+func (g *Rules) mayRead(s standing, a Asker) bool {
 	switch {
 	case a.Owner.IsZero() || !s.isEntitled(a.Owner):
 		return false
@@ -204,13 +204,13 @@ func (g *Guard) mayRead(s standing, a Asker) bool {
 }
 
 // hasBuiltAsRemovedKey reports whether a key's only right to a pack is that it has built it for an owner who has removed it since.
-func (g *Guard) hasBuiltAsRemovedKey(s standing, key stmt.Key) bool {
+func (g *Rules) hasBuiltAsRemovedKey(s standing, key stmt.Key) bool {
 	return !slices.Contains(s.proven, key) && slices.ContainsFunc(s.proven, func(owner stmt.Key) bool { return g.cfg.RemovedDevice(owner, key) })
 }
 
 // isOtherBlock reports whether the store has a block, and not as a pack. The order of the two questions matters for a
 // pack that is just arriving.
-func (g *Guard) isOtherBlock(ctx context.Context, block cid.Cid) bool {
+func (g *Rules) isOtherBlock(ctx context.Context, block cid.Cid) bool {
 	has, _ := g.cfg.Store.Blocks().Has(ctx, block) // false after an error
 	_, err := g.cfg.Store.Pack(ctx, packproof.RootOf(block))
 	return has && errors.Is(err, store.ErrNotFound)
@@ -218,7 +218,7 @@ func (g *Guard) isOtherBlock(ctx context.Context, block cid.Cid) bool {
 
 // CheckUse returns ErrPrivate unless the node may run a pack of its store for an owner, or give it to
 // that owner in a backup.
-func (g *Guard) CheckUse(ctx context.Context, owner stmt.Key, pack cid.Cid) error {
+func (g *Rules) CheckUse(ctx context.Context, owner stmt.Key, pack cid.Cid) error {
 	s, err := g.assess(ctx, pack)
 	if err == nil && s.isPrivate && !s.isEntitled(owner) {
 		return ErrPrivate

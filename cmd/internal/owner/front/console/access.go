@@ -26,7 +26,7 @@ type endpoint struct {
 	serve  func(http.ResponseWriter, *http.Request, *session)
 }
 
-// routeTable returns everything that the console serves. Only guard reads the table.
+// routeTable returns everything that the console serves. Only checkAccess reads the table.
 func (c *Console) routeTable() map[string]endpoint {
 	table := map[string]endpoint{
 		"/session/open":      {http.MethodPost, linkCode, c.describeSession},
@@ -55,8 +55,8 @@ func (c *Console) routeTable() map[string]endpoint {
 	return table
 }
 
-// guard is the only handler of the server.
-func (c *Console) guard(w http.ResponseWriter, r *http.Request) {
+// checkAccess is the only handler of the server.
+func (c *Console) checkAccess(w http.ResponseWriter, r *http.Request) {
 	c.setPolicy(w.Header())
 	e, exists := c.table[r.URL.Path]
 	switch {

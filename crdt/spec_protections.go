@@ -24,8 +24,8 @@ const passwordLabel = "formd.passwords"
 // copiesLabel is nodelabel.Copies.
 const copiesLabel = "formd.copies"
 
-// guard is a setting that protects an instance. It has either compare or text.
-type guard struct {
+// protection is a setting that protects an instance. It has either compare or text.
+type protection struct {
 	copyTo func(to, from *appspec.Spec)
 	// compare is a total order of the values of a fence's limit, in which the narrower one is less.
 	compare func(a, b fence.Fence) int
@@ -36,23 +36,23 @@ type guard struct {
 	counts func(old, now *appspec.Spec) bool
 }
 
-// The order of the guards in a root.
+// The order of the protections in a root.
 const (
-	guardEgress = iota
-	guardIsolation
-	guardLifetime
-	guardHosts
-	guardChain
-	guardPassword
-	guardSSH
-	guardCopies
-	guardGrant
-	guardPrivate
-	guardNetworks
+	protectsEgress = iota
+	protectsIsolation
+	protectsLifetime
+	protectsHosts
+	protectsChain
+	protectsPassword
+	protectsSSH
+	protectsCopies
+	protectsGrant
+	protectsPrivate
+	protectsNetworks
 )
 
-var guards = [...]guard{
-	guardEgress: {
+var protections = [...]protection{
+	protectsEgress: {
 		copyTo: func(to, from *appspec.Spec) {
 			to.Fence.Egress, to.Fence.FromFile = from.Fence.Egress, from.Fence.FromFile
 		},
@@ -60,45 +60,45 @@ var guards = [...]guard{
 			return cmp.Or(cmp.Compare(widthOf(a.Egress), widthOf(b.Egress)), cmp.Compare(a.Egress, b.Egress))
 		},
 	},
-	guardIsolation: {
+	protectsIsolation: {
 		copyTo:  func(to, from *appspec.Spec) { to.Fence.Isolated = from.Fence.Isolated },
 		compare: func(a, b fence.Fence) int { return cmp.Compare(byteOf(b.Isolated), byteOf(a.Isolated)) },
 	},
-	guardLifetime: {
+	protectsLifetime: {
 		copyTo: func(to, from *appspec.Spec) { to.Fence.Expires = from.Fence.Expires },
 		compare: func(a, b fence.Fence) int {
 			return cmp.Compare(cmp.Or(a.Expires, math.MaxInt64), cmp.Or(b.Expires, math.MaxInt64))
 		},
 	},
-	guardHosts: {copyTo: copyHosts, text: encodeHosts},
-	guardChain: {
+	protectsHosts: {copyTo: copyHosts, text: encodeHosts},
+	protectsChain: {
 		copyTo: func(to, from *appspec.Spec) { to.PublicChain = from.PublicChain },
 		text:   func(s *appspec.Spec) []byte { return []byte{byteOf(s.PublicChain)} },
 	},
-	guardPassword: {
+	protectsPassword: {
 		copyTo: func(to, from *appspec.Spec) { copyLabel(to, from, passwordLabel) },
 		text:   func(s *appspec.Spec) []byte { return []byte(s.Labels[passwordLabel]) },
 	},
-	guardSSH: {
+	protectsSSH: {
 		copyTo: func(to, from *appspec.Spec) { to.SSHKeys, to.KitKeys = from.SSHKeys, from.KitKeys },
 		text:   func(s *appspec.Spec) []byte { return []byte(strings.Join(s.SSHKeys, "\n")) },
 		counts: func(old, now *appspec.Spec) bool { // a second laptop adds its key without a root
 			return slices.ContainsFunc(old.SSHKeys, func(k string) bool { return !slices.Contains(now.SSHKeys, k) })
 		},
 	},
-	guardCopies: {
+	protectsCopies: {
 		copyTo: func(to, from *appspec.Spec) {
 			to.Replicate, to.Copies = from.Replicate, from.Copies
 			copyLabel(to, from, copiesLabel)
 		},
 		text: func(s *appspec.Spec) []byte { return fmt.Appendf(nil, "%s %d", s.Replicate, s.Copies) },
 	},
-	guardGrant: {copyTo: copyGrantRule, text: encodeGrantRule},
-	guardPrivate: {
+	protectsGrant: {copyTo: copyGrantRule, text: encodeGrantRule},
+	protectsPrivate: {
 		copyTo: func(to, from *appspec.Spec) { to.Private = from.Private },
 		text:   func(s *appspec.Spec) []byte { return []byte{byteOf(s.Private)} },
 	},
-	guardNetworks: {
+	protectsNetworks: {
 		copyTo: func(to, from *appspec.Spec) { to.Networks = from.Networks },
 		text:   func(s *appspec.Spec) []byte { return []byte(strings.Join(s.Networks, "\n")) },
 	},
@@ -170,13 +170,13 @@ func copyLabel(to, from *appspec.Spec, name string) {
 	}
 }
 
-func (g guard) sumOf(s *appspec.Spec) uint32 {
+func (g protection) sumOf(s *appspec.Spec) uint32 {
 	sum := sha256.Sum256(g.text(s))
 	return binary.BigEndian.Uint32(sum[:])
 }
 
 // isTurned reports whether a change counts for g.
-func (g guard) isTurned(old, now *appspec.Spec) bool {
+func (g protection) isTurned(old, now *appspec.Spec) bool {
 	switch {
 	case g.counts != nil:
 		return g.counts(old, now)
@@ -186,6 +186,6 @@ func (g guard) isTurned(old, now *appspec.Spec) bool {
 	return g.compare(old.Fence, now.Fence) != 0
 }
 
-func turnsAnyGuard(old, now *appspec.Spec) bool {
-	return slices.ContainsFunc(guards[:], func(g guard) bool { return g.isTurned(old, now) })
+func turnsAnyProtection(old, now *appspec.Spec) bool {
+	return slices.ContainsFunc(protections[:], func(g protection) bool { return g.isTurned(old, now) })
 }

@@ -26,9 +26,9 @@ import (
 // openTimeout limits the opening of a stream for callers without a deadline.
 const openTimeout = 15 * time.Second
 
-// guardedHost is the host that the DHT, gossip, the exchange and callers use. It resets inbound
+// admittedHost is the host that the DHT, gossip, the exchange and callers use. It resets inbound
 // streams on connections that are not admitted, and delays outbound streams until admission.
-type guardedHost struct {
+type admittedHost struct {
 	host.Host
 	gate *gate
 	// find looks up a peer without known addresses. It is nil for the DHT, which would recurse.
@@ -37,15 +37,15 @@ type guardedHost struct {
 	nodesOnly bool
 }
 
-func (h *guardedHost) SetStreamHandler(pid protocol.ID, f network.StreamHandler) {
-	h.Host.SetStreamHandler(pid, h.guardHandler(f))
+func (h *admittedHost) SetStreamHandler(pid protocol.ID, f network.StreamHandler) {
+	h.Host.SetStreamHandler(pid, h.requireAdmission(f))
 }
 
-func (h *guardedHost) SetStreamHandlerMatch(pid protocol.ID, m func(protocol.ID) bool, f network.StreamHandler) {
-	h.Host.SetStreamHandlerMatch(pid, m, h.guardHandler(f))
+func (h *admittedHost) SetStreamHandlerMatch(pid protocol.ID, m func(protocol.ID) bool, f network.StreamHandler) {
+	h.Host.SetStreamHandlerMatch(pid, m, h.requireAdmission(f))
 }
 
-func (h *guardedHost) guardHandler(f network.StreamHandler) network.StreamHandler {
+func (h *admittedHost) requireAdmission(f network.StreamHandler) network.StreamHandler {
 	return func(s network.Stream) {
 		if !h.gate.mayOpen(s.Conn()) {
 			s.ResetWithError(network.StreamGated)
@@ -57,7 +57,7 @@ func (h *guardedHost) guardHandler(f network.StreamHandler) network.StreamHandle
 }
 
 // Connect dials the peer if necessary, and waits until it is admitted.
-func (h *guardedHost) Connect(ctx context.Context, pi peer.AddrInfo) error {
+func (h *admittedHost) Connect(ctx context.Context, pi peer.AddrInfo) error {
 	if direct, _ := network.GetForceDirectDial(ctx); !direct {
 		if h.gate.admittedConn(pi.ID, true) != nil {
 			return nil
@@ -67,7 +67,7 @@ func (h *guardedHost) Connect(ctx context.Context, pi peer.AddrInfo) error {
 	return err
 }
 
-func (h *guardedHost) dialAndAwaitAdmission(ctx context.Context, pi peer.AddrInfo, limited bool) (network.Conn, error) {
+func (h *admittedHost) dialAndAwaitAdmission(ctx context.Context, pi peer.AddrInfo, limited bool) (network.Conn, error) {
 	circuits := circuitAddrs(h.Host, h.gate, pi.ID)
 	if h.find != nil && len(pi.Addrs) == 0 && !slices.ContainsFunc(h.Peerstore().Addrs(pi.ID), hasTransport) && len(h.Network().ConnsToPeer(pi.ID)) == 0 {
 		finding, cancel := ctx, func() {}
@@ -95,7 +95,7 @@ func (h *guardedHost) dialAndAwaitAdmission(ctx context.Context, pi peer.AddrInf
 }
 
 // NewStream opens a stream on an admitted connection, dialling if ctx allows.
-func (h *guardedHost) NewStream(ctx context.Context, p peer.ID, pids ...protocol.ID) (network.Stream, error) {
+func (h *admittedHost) NewStream(ctx context.Context, p peer.ID, pids ...protocol.ID) (network.Stream, error) {
 	if _, ok := ctx.Deadline(); !ok {
 		var cancel context.CancelFunc
 		ctx, cancel = context.WithTimeout(ctx, openTimeout)
@@ -127,7 +127,7 @@ func (h *guardedHost) NewStream(ctx context.Context, p peer.ID, pids ...protocol
 	return s, nil
 }
 
-func (h *guardedHost) admittedConn(ctx context.Context, p peer.ID, limited bool) (network.Conn, error) {
+func (h *admittedHost) admittedConn(ctx context.Context, p peer.ID, limited bool) (network.Conn, error) {
 	if nodial, _ := network.GetNoDial(ctx); nodial {
 		h.gate.retainPeer(p)
 		defer h.gate.releasePeer(p)

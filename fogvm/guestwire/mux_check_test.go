@@ -52,7 +52,7 @@ func TestMuxGuard(t *testing.T) {
 		if rapid.Bool().Draw(t, "bytewise") {
 			in = iotest.OneByteReader(in)
 		}
-		got, err := io.ReadAll(&muxGuard{ReadWriteCloser: readOnly{in}})
+		got, err := io.ReadAll(&frameChecker{ReadWriteCloser: readOnly{in}})
 		if (err != nil) != (hostile != nil) || err != nil && !errors.Is(err, ErrFrame) {
 			t.Fatalf("error %v", err)
 		}
@@ -125,7 +125,7 @@ func TestGuardedSession(t *testing.T) {
 	server, err := yamux.Server(guest, MuxConfig())
 	check(t, err)
 	defer server.Close()
-	client, err := yamux.Client(&muxGuard{ReadWriteCloser: host}, hostMuxConfig())
+	client, err := yamux.Client(&frameChecker{ReadWriteCloser: host}, hostMuxConfig())
 	check(t, err)
 	defer client.Close()
 	go func() {

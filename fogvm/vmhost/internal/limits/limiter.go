@@ -12,8 +12,8 @@ import (
 	"github.com/formthefog/formation/internal/wakeup"
 )
 
-// Guard enforces the limits of one shim's guest, across its reboots. It is safe for concurrent use.
-type Guard struct {
+// Limiter enforces the limits of one shim's guest, across its reboots. It is safe for concurrent use.
+type Limiter struct {
 	run      string
 	changed  chan struct{} // wakes Enforce; buffered
 	finished chan struct{}
@@ -22,10 +22,10 @@ type Guard struct {
 	since   time.Time
 	current update
 	use     Rates
-	queue   []entry      // not saved yet
-	first   uint64       // the entries before queue[0]; a mark counts entries
-	sent    uint64       // the highest mark that any stream has sent
-	stream  *guardStream // the newest; nil: none
+	queue   []entry        // not saved yet
+	first   uint64         // the entries before queue[0]; a mark counts entries
+	sent    uint64         // the highest mark that any stream has sent
+	stream  *limiterStream // the newest; nil: none
 }
 
 // entry is a flow, or stands for those that were dropped from its Start to its Seen.
@@ -34,7 +34,7 @@ type entry struct {
 	dropped bool
 }
 
-type guardStream struct {
+type limiterStream struct {
 	conn  net.Conn
 	wake  chan struct{} // buffered
 	ended chan struct{}
@@ -43,23 +43,23 @@ type guardStream struct {
 // maxQueue limits the flows that wait for formd to 9 MiB of memory.
 const maxQueue = 64 << 10
 
-// NewGuard returns a Guard with the limits that apply until formd sends others; nil: none.
-func NewGuard(first *Limits) *Guard {
-	g := &Guard{run: rand.Text(), changed: make(chan struct{}, 1), finished: make(chan struct{})}
+// NewLimiter returns a Limiter with the limits that apply until formd sends others; nil: none.
+func NewLimiter(first *Limits) *Limiter {
+	g := &Limiter{run: rand.Text(), changed: make(chan struct{}, 1), finished: make(chan struct{})}
 	g.apply(update{Limits: first})
 	return g
 }
 
 // NetworkLimits returns the limits for a new network.
-func (g *Guard) NetworkLimits() guestnet.Limits { return g.lastUpdate().Limits.ofNetwork() }
+func (g *Limiter) NetworkLimits() guestnet.Limits { return g.lastUpdate().Limits.ofNetwork() }
 
-func (g *Guard) lastUpdate() update {
+func (g *Limiter) lastUpdate() update {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	return g.current
 }
 
-func (g *Guard) apply(u update) {
+func (g *Limiter) apply(u update) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	g.current = u
@@ -75,7 +75,7 @@ func (g *Guard) apply(u update) {
 }
 
 // AddFlow is the guestnet.Config.OnFlow of the guest. It ignores the flows of a guest without limits.
-func (g *Guard) AddFlow(f guestnet.Flow) {
+func (g *Limiter) AddFlow(f guestnet.Flow) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	if g.current.Limits == nil {
@@ -93,13 +93,13 @@ func (g *Guard) AddFlow(f guestnet.Flow) {
 }
 
 // wakeStream needs mu.
-func (g *Guard) wakeStream() {
+func (g *Limiter) wakeStream() {
 	if g.stream != nil {
 		wakeup.Send(g.stream.wake)
 	}
 }
 
-func (g *Guard) setUse(use Rates) {
+func (g *Limiter) setUse(use Rates) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	if g.use != use {
@@ -109,7 +109,7 @@ func (g *Guard) setUse(use Rates) {
 }
 
 // Serve talks to a Sharer until c or ctx ends, or until Finish. It closes c.
-func (g *Guard) Serve(ctx context.Context, c net.Conn) {
+func (g *Limiter) Serve(ctx context.Context, c net.Conn) {
 	var reading sync.WaitGroup
 	defer reading.Wait()
 	defer c.Close()
@@ -122,7 +122,7 @@ func (g *Guard) Serve(ctx context.Context, c net.Conn) {
 		return // formd is gone, or has another stream to this shim
 	}
 	g.apply(first)
-	s := &guardStream{c, make(chan struct{}, 1), make(chan struct{})}
+	s := &limiterStream{c, make(chan struct{}, 1), make(chan struct{})}
 	defer close(s.ended)
 	g.mu.Lock()
 	if g.stream != nil {
@@ -144,7 +144,7 @@ func (g *Guard) Serve(ctx context.Context, c net.Conn) {
 // reportPause collects flows for the next report.
 const reportPause = 20 * time.Millisecond
 
-func (g *Guard) sendReports(ctx context.Context, out *json.Encoder, wake <-chan struct{}) {
+func (g *Limiter) sendReports(ctx context.Context, out *json.Encoder, wake <-chan struct{}) {
 	beat := time.NewTicker(heartbeat)
 	defer beat.Stop()
 	for mark := uint64(0); ; {
@@ -167,7 +167,7 @@ func (g *Guard) sendReports(ctx context.Context, out *json.Encoder, wake <-chan 
 	}
 }
 
-func (g *Guard) reportAfter(mark uint64) report {
+func (g *Limiter) reportAfter(mark uint64) report {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	mark = max(mark, g.first)
@@ -189,7 +189,7 @@ func (g *Guard) reportAfter(mark uint64) report {
 const finishTimeout = 2 * time.Second
 
 // Finish sends the last flows to formd, if that is connected. Call it once, after the last network has ended.
-func (g *Guard) Finish() {
+func (g *Limiter) Finish() {
 	close(g.finished)
 	g.mu.Lock()
 	s := g.stream

@@ -1,4 +1,4 @@
-package packguard
+package packaccess
 
 import (
 	"context"
@@ -28,7 +28,7 @@ type mark struct {
 }
 
 // Receive notes the proof of an owner that has just sent a pack. A wrong proof has no effect.
-func (g *Guard) Receive(ctx context.Context, owner stmt.Key, pack cid.Cid, proof string) error {
+func (g *Rules) Receive(ctx context.Context, owner stmt.Key, pack cid.Cid, proof string) error {
 	s, err := g.assess(ctx, pack)
 	if err != nil || owner == s.author || proof != packproof.Compute(owner, s.block) {
 		return err
@@ -37,19 +37,19 @@ func (g *Guard) Receive(ctx context.Context, owner stmt.Key, pack cid.Cid, proof
 }
 
 // Remember turns the proofs in specs into marks.
-func (g *Guard) Remember(ctx context.Context) error {
+func (g *Rules) Remember(ctx context.Context) error {
 	return g.markUsers(ctx, func(u *appspec.Spec, _ []mark) bool { return len(u.PackProofs) > 0 },
 		func(s standing, owner stmt.Key) bool { return slices.Contains(s.proven, owner) })
 }
 
 // AdoptUsers entitles the owners that use a pack of this node without a proof. Call it once, when the node's last run
 // was of a version that gave every pack without a mark to every member.
-func (g *Guard) AdoptUsers(ctx context.Context) error {
+func (g *Rules) AdoptUsers(ctx context.Context) error {
 	return g.markUsers(ctx, func(_ *appspec.Spec, marks []mark) bool { return len(marks) == 0 }, func(standing, stmt.Key) bool { return true })
 }
 
 // markUsers marks the owners of the instances that pass both tests. The first spares reading most packs.
-func (g *Guard) markUsers(ctx context.Context, mayPass func(*appspec.Spec, []mark) bool, passes func(standing, stmt.Key) bool) error {
+func (g *Rules) markUsers(ctx context.Context, mayPass func(*appspec.Spec, []mark) bool, passes func(standing, stmt.Key) bool) error {
 	unmarked := map[string][]stmt.Key{}
 	g.mu.Lock()
 	g.indexView()
@@ -78,7 +78,7 @@ func (g *Guard) markUsers(ctx context.Context, mayPass func(*appspec.Spec, []mar
 }
 
 // addMarks saves the marks if any is new. It then also forgets the packs that have left the store.
-func (g *Guard) addMarks(ctx context.Context, added map[string][]mark) error {
+func (g *Rules) addMarks(ctx context.Context, added map[string][]mark) error {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	next := map[string][]mark{}
@@ -109,7 +109,7 @@ func (g *Guard) addMarks(ctx context.Context, added map[string][]mark) error {
 const rememberPause = 250 * time.Millisecond
 
 // Run calls Remember for each view until views is closed.
-func (g *Guard) Run(ctx context.Context, views <-chan *crdt.View, log *slog.Logger) {
+func (g *Rules) Run(ctx context.Context, views <-chan *crdt.View, log *slog.Logger) {
 	for range views {
 		if err := g.Remember(ctx); err != nil {
 			log.Warn("cannot record the owners of packs; will try again", "err", err)

@@ -1,4 +1,4 @@
-package packguard
+package packaccess
 
 import (
 	"bytes"
@@ -38,7 +38,7 @@ func must[T any](v T, err error) T {
 
 // rig is a node of an open network that has one pack of alice.
 type rig struct {
-	*Guard
+	*Rules
 	t          *testing.T
 	state      *crdt.State
 	authors    map[stmt.Key]*crdt.Author
@@ -62,7 +62,7 @@ func newRig(t *testing.T) *rig {
 	r.pack = must(s.PutPack(t.Context(), store.Root{
 		Name: "web", Base: r.base, Layers: []store.Entry{image("layer", "squashfs")}, Run: store.RunConfig{VCPU: 1, MemoryBytes: 256 << 20, DiskBytes: 1 << 30},
 	}, alice))
-	r.Guard = must(Open(Config{Path: filepath.Join(t.TempDir(), "marks"), Store: s, View: r.state.View, World: r.worldOf, RemovedDevice: r.isRemoved}))
+	r.Rules = must(Open(Config{Path: filepath.Join(t.TempDir(), "marks"), Store: s, View: r.state.View, World: r.worldOf, RemovedDevice: r.isRemoved}))
 	return r
 }
 
@@ -217,7 +217,7 @@ func TestAnOwnerKeepsItsRightBeforeItsSpecAndAfterItsInstance(t *testing.T) {
 	id := r.ship(bob, r.pack, host, r.proofOf(bob))
 	must(0, r.Remember(t.Context()))
 	r.apply(r.authorOf(bob).Delete(id))
-	r.Guard = must(Open(r.cfg))
+	r.Rules = must(Open(r.cfg))
 	r.want(true, session(bob))
 	r.want(false, host, stranger, session(mallory))
 }

@@ -14,10 +14,10 @@ const (
 	muxSYN    = 1 // flag: opens a stream
 )
 
-// muxGuard checks the yamux stream from a guest, and fails on a ping or a new stream. A real agent
+// frameChecker checks the yamux stream from a guest, and fails on a ping or a new stream. A real agent
 // sends neither. Each ping would cost the host a goroutine until the guest reads the answer, and
 // each stream a buffer. The error ends the channel.
-type muxGuard struct {
+type frameChecker struct {
 	io.ReadWriteCloser
 	head [muxHeader]byte
 	have int    // bytes of head read
@@ -25,7 +25,7 @@ type muxGuard struct {
 }
 
 // Read must be called by one goroutine. After an error the stream is unusable.
-func (g *muxGuard) Read(p []byte) (int, error) {
+func (g *frameChecker) Read(p []byte) (int, error) {
 	n, err := g.ReadWriteCloser.Read(p)
 	if bad := g.checkFrames(p[:n]); bad != nil {
 		return 0, bad
@@ -33,7 +33,7 @@ func (g *muxGuard) Read(p []byte) (int, error) {
 	return n, err
 }
 
-func (g *muxGuard) checkFrames(p []byte) error {
+func (g *frameChecker) checkFrames(p []byte) error {
 	for len(p) > 0 {
 		if g.body > 0 {
 			n := min(uint64(g.body), uint64(len(p)))
