@@ -13,6 +13,8 @@ import (
 	"syscall"
 
 	"github.com/ipfs/go-cid"
+
+	"github.com/formthefog/formation/store/rootnode"
 )
 
 // carHeader is the first section of a CAR v1.
@@ -103,7 +105,7 @@ func (s *Store) exportCAR(ctx context.Context, c cid.Cid, w io.Writer, o exportO
 }
 
 // exportedParts returns the verified root node of c, then that of a pack's base, and the images to export.
-func (s *Store) exportedParts(c cid.Cid, o exportOptions) (roots []signedNode, entries []Entry, err error) {
+func (s *Store) exportedParts(c cid.Cid, o exportOptions) (roots []signedNode, entries []rootnode.Entry, err error) {
 	r, n, err := s.loadVerifiedRoot(c)
 	if err != nil {
 		return nil, nil, err
@@ -119,7 +121,7 @@ func (s *Store) exportedParts(c cid.Cid, o exportOptions) (roots []signedNode, e
 	return []signedNode{r, base}, entries, err
 }
 
-func (s *Store) exportImage(ctx context.Context, out *carWriter, e Entry) error {
+func (s *Store) exportImage(ctx context.Context, out *carWriter, e rootnode.Entry) error {
 	path, err := s.Path(e)
 	if err != nil {
 		return err
@@ -173,7 +175,7 @@ func (o *carWriter) writeHeader(root cid.Cid) error {
 }
 
 // writeIPFSRoot writes the header and the first block.
-func (o *carWriter) writeIPFSRoot(roots []signedNode, entries []Entry, packages []keptImage) error {
+func (o *carWriter) writeIPFSRoot(roots []signedNode, entries []rootnode.Entry, packages []keptImage) error {
 	data, root, err := encodeIPFSRoot(roots, entries, packages)
 	if err == nil {
 		err = o.writeHeader(root)

@@ -16,6 +16,7 @@ import (
 	bolt "go.etcd.io/bbolt"
 
 	"github.com/formthefog/formation/internal/whole"
+	"github.com/formthefog/formation/store/rootnode"
 )
 
 // catalogueName is the file with a second copy of the catalogue: its SHA-256, then the catalogue as CBOR.
@@ -76,7 +77,7 @@ func (c catalogue) addRecord(tx *bolt.Tx, bucket, key, value []byte) (err error)
 			_, err = cid.Cast(r.CID)
 		}
 	case string(bPackages):
-		err = decoder.Unmarshal(value, &wireEntry{})
+		err = decoder.Unmarshal(value, &rootnode.WireEntry{})
 	}
 	if err == nil {
 		c.add(bucket, key, value)

@@ -9,6 +9,8 @@ import (
 
 	"github.com/ipfs/go-cid"
 	"github.com/multiformats/go-multihash"
+
+	"github.com/formthefog/formation/store/rootnode"
 )
 
 // oddCIDs returns valid or nearly valid CIDs of kinds that a store never contains.
@@ -37,7 +39,7 @@ func oddCIDs(t testing.TB) map[string]cid.Cid {
 // callAll passes c to every exported method that accepts a CID.
 func callAll(ctx context.Context, s *Store, c cid.Cid) map[string]error {
 	src, blocks := s.Source(), s.Blocks()
-	e := Entry{Kind: "layer", Root: c, Size: 1, SHA256: make([]byte, 32), Format: "raw", Chunker: DefaultChunker}
+	e := rootnode.Entry{Kind: "layer", Root: c, Size: 1, SHA256: make([]byte, 32), Format: "raw", Chunker: DefaultChunker}
 	drop := func([]byte) error { return nil }
 	out := map[string]error{}
 	_, out["Describe"] = src.Describe(ctx, c, drop)
@@ -59,8 +61,8 @@ func callAll(ctx context.Context, s *Store, c cid.Cid) map[string]error {
 	_, out["GC"] = s.GC(ctx, func() []cid.Cid { return []cid.Cid{c} })
 	out["Remove"] = s.Remove(ctx, c)
 	out["Unpin"] = s.Unpin(ctx, c)
-	_, out["PutPack"] = s.PutPack(ctx, Root{Name: "odd", Base: c, Layers: []Entry{e}}, testKey("owner"))
-	_, out["PutBase"] = s.PutBase(ctx, Base{Name: "odd", Kernel: e, Rootfs: e}, testKey("owner"))
+	_, out["PutPack"] = s.PutPack(ctx, rootnode.Root{Name: "odd", Base: c, Layers: []rootnode.Entry{e}}, testKey("owner"))
+	_, out["PutBase"] = s.PutBase(ctx, rootnode.Base{Name: "odd", Kernel: e, Rootfs: e}, testKey("owner"))
 	return out
 }
 

@@ -94,12 +94,12 @@ func decodeNode(data []byte, limit int, v any) error {
 
 // rootNode is a decoded root node. Exactly one field is set.
 type rootNode struct {
-	pack *Root
-	base *Base
+	pack *rootnode.Root
+	base *rootnode.Base
 }
 
 // entries returns the images that the node links to directly.
-func (n rootNode) entries() []Entry {
+func (n rootNode) entries() []rootnode.Entry {
 	if n.pack != nil {
 		return n.pack.Layers
 	}
@@ -115,19 +115,19 @@ func (n rootNode) author() ed25519.PublicKey {
 
 // ReadRoot decodes a root node that is kept outside the store, and returns either a pack or a base.
 // It verifies data against c, but checks no signature.
-func ReadRoot(c cid.Cid, data []byte) (*Root, *Base, error) {
+func ReadRoot(c cid.Cid, data []byte) (*rootnode.Root, *rootnode.Base, error) {
 	pack, base, err := rootnode.Read(c, data)
 	if err != nil {
 		return nil, nil, err
 	}
-	if err := decodeNode(data, MaxRoot, &struct{}{}); err != nil {
+	if err := decodeNode(data, rootnode.MaxRoot, &struct{}{}); err != nil {
 		return nil, nil, fmt.Errorf("root %s: %w", c, err)
 	}
 	return pack, base, nil
 }
 
 func decodeRoot(data []byte) (n rootNode, err error) {
-	if err := decodeNode(data, MaxRoot, &struct{}{}); err != nil {
+	if err := decodeNode(data, rootnode.MaxRoot, &struct{}{}); err != nil {
 		return n, err
 	}
 	n.pack, n.base, err = rootnode.Decode(data)
@@ -141,7 +141,7 @@ func signRoot(root cid.Cid, key ed25519.PrivateKey) ([]byte, cid.Cid, error) {
 		return nil, cid.Undef, errors.New("sign: not an Ed25519 key")
 	}
 	sig := ed25519.Sign(key, append([]byte(signatureDomain), root.Bytes()...))
-	return encodeNode(wireSig{Version: Version, Kind: kindSig, Pack: link{Cid: root}, Author: pub, Sig: sig}, MaxSignature)
+	return encodeNode(wireSig{Version: rootnode.Version, Kind: kindSig, Pack: link{Cid: root}, Author: pub, Sig: sig}, MaxSignature)
 }
 
 func checkSignature(block []byte, root cid.Cid, author ed25519.PublicKey) error {
@@ -150,7 +150,7 @@ func checkSignature(block []byte, root cid.Cid, author ed25519.PublicKey) error 
 		return fmt.Errorf("signature of %s: %w", root, err)
 	}
 	switch {
-	case w.Version != Version || w.Kind != kindSig:
+	case w.Version != rootnode.Version || w.Kind != kindSig:
 		return fmt.Errorf("%w: the signature block of %s is not a signature", ErrCorrupt, root)
 	case w.Pack.Cid != root:
 		return fmt.Errorf("%w: the signature stored for %s signs %s instead", ErrCorrupt, root, w.Pack.Cid)

@@ -14,28 +14,29 @@ import (
 	"github.com/ipfs/go-cid"
 
 	"github.com/formthefog/formation/internal/testing/golden"
+	"github.com/formthefog/formation/store/rootnode"
 )
 
 // sampleRoot sets every field, so that the golden file covers them all. Settings stays empty,
 // because a pack without settings must keep the CID that older versions gave it.
-func sampleRoot(t testing.TB) Root {
+func sampleRoot(t testing.TB) rootnode.Root {
 	t.Helper()
 	parent := cidOf(cid.DagCBOR, []byte("parent"))
 	pub, err := publicKey(testKey("owner"))
 	check(t, err)
-	return Root{
-		Version: Version, Name: "hello-server", Description: "says hello", Base: cidOf(cid.DagCBOR, []byte("base")),
-		Layers: []Entry{{
+	return rootnode.Root{
+		Version: rootnode.Version, Name: "hello-server", Description: "says hello", Base: cidOf(cid.DagCBOR, []byte("base")),
+		Layers: []rootnode.Entry{{
 			Kind: "layer", Root: cidOf(cid.DagProtobuf, []byte("layer")), Size: 4096, SHA256: bytes.Repeat([]byte{7}, 32),
 			Format: "squashfs", Chunker: DefaultChunker,
 		}},
-		Run: RunConfig{
+		Run: rootnode.RunConfig{
 			VCPU: 2, MemoryBytes: 512 << 20, DiskBytes: 5 << 30,
-			Users:   []User{{Name: "bigdog", PasswordHash: "$6$x$y", SSHAuthorizedKeys: []string{"ssh-ed25519 A"}, Groups: []string{"adm"}, Shell: "/bin/bash", Sudo: true}},
-			Env:     []EnvVar{{Scope: "system", Key: "A", Value: "b"}},
-			Workdir: "/srv", Entrypoint: []string{"python3", "hello.py"}, Expose: []Port{{Port: 8080, Proto: "tcp", Public: true}},
-			Health: &Health{Kind: "tcp", Port: 8080, Interval: 1000, Timeout: 500, Retries: 3}, Restart: "always", Init: "agent",
-			Partition: "keep", Replicas: 2, GPU: []GPU{{Model: "H100", Count: 1}}, Labels: []EnvVar{{Key: "k", Value: "v"}},
+			Users:   []rootnode.User{{Name: "bigdog", PasswordHash: "$6$x$y", SSHAuthorizedKeys: []string{"ssh-ed25519 A"}, Groups: []string{"adm"}, Shell: "/bin/bash", Sudo: true}},
+			Env:     []rootnode.EnvVar{{Scope: "system", Key: "A", Value: "b"}},
+			Workdir: "/srv", Entrypoint: []string{"python3", "hello.py"}, Expose: []rootnode.Port{{Port: 8080, Proto: "tcp", Public: true}},
+			Health: &rootnode.Health{Kind: "tcp", Port: 8080, Interval: 1000, Timeout: 500, Retries: 3}, Restart: "always", Init: "agent",
+			Partition: "keep", Replicas: 2, GPU: []rootnode.GPU{{Model: "H100", Count: 1}}, Labels: []rootnode.EnvVar{{Key: "k", Value: "v"}},
 		},
 		Parent: &parent, Message: "first", Salt: []byte("salt"), Author: pub,
 	}
@@ -83,7 +84,7 @@ func TestDigestOfFiles(t *testing.T) {
 	plain := sampleRoot(t)
 	r := plain
 	r.Layers = slices.Clone(plain.Layers)
-	r.Layers[0].Files = Digest(bytes.Repeat([]byte{7}, 32))
+	r.Layers[0].Files = rootnode.Digest(bytes.Repeat([]byte{7}, 32))
 	data, c, err := r.Encode()
 	check(t, err)
 	got, base, err := ReadRoot(c, data)
@@ -99,7 +100,7 @@ func TestDigestOfFiles(t *testing.T) {
 	other.Files = bytes.Repeat([]byte{9}, 32)
 	older.Root = again.Root
 	for name, c := range map[string]struct {
-		with Entry
+		with rootnode.Entry
 		same bool
 	}{
 		"itself":                            {r.Layers[0], true},
@@ -108,7 +109,7 @@ func TestDigestOfFiles(t *testing.T) {
 		"no digest, same image":             {plain.Layers[0], true},
 		"no digest, compressed differently": {older, false},
 	} {
-		if got := SameFiles(r.Layers[:1], []Entry{c.with}); got != c.same {
+		if got := SameFiles(r.Layers[:1], []rootnode.Entry{c.with}); got != c.same {
 			t.Errorf("%s: %v", name, got)
 		}
 	}
@@ -144,7 +145,7 @@ func TestBadRootsAreRefused(t *testing.T) {
 		"layer chunker":    func(m map[string]any) { layer(m)["chunker"] = "size-1" },
 		"layer format":     func(m map[string]any) { layer(m)["format"] = "../../etc" },
 		"too many layers": func(m map[string]any) {
-			for range MaxLayers {
+			for range rootnode.MaxLayers {
 				m["layers"] = append(m["layers"].([]any), m["layers"].([]any)[0])
 			}
 		},
@@ -154,7 +155,7 @@ func TestBadRootsAreRefused(t *testing.T) {
 		"port":         func(m map[string]any) { m["run"].(map[any]any)["expose"].([]any)[0].(map[any]any)["port"] = 0 },
 		"NUL in argv":  func(m map[string]any) { m["run"].(map[any]any)["entrypoint"] = []string{"a\x00b"} },
 		"deep":         func(m map[string]any) { m["later"] = deep },
-		"too long":     func(m map[string]any) { m["about"] = strings.Repeat("x", MaxRoot) },
+		"too long":     func(m map[string]any) { m["about"] = strings.Repeat("x", rootnode.MaxRoot) },
 		"float32":      func(m map[string]any) { m["later"] = float32(1) },
 	} {
 		if _, err := decodeRoot(editRoot(t, edit)); !errors.Is(err, ErrCorrupt) {

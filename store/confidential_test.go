@@ -8,16 +8,17 @@ import (
 
 	"github.com/libp2p/go-libp2p/core/peer"
 
+	"github.com/formthefog/formation/store/rootnode"
 	"github.com/formthefog/formation/store/run"
 )
 
-func confidentialBase(t *testing.T, s *Store) Base {
-	image := func(kind string) Entry {
+func confidentialBase(t *testing.T, s *Store) rootnode.Base {
+	image := func(kind string) rootnode.Entry {
 		return addBytes(t, s, append([]byte(kind), make([]byte, 4096-len(kind))...), kind)
 	}
-	b := Base{
+	b := rootnode.Base{
 		Name: "debian:12-confidential", Firmware: image("firmware"), Kernel: image("kernel"), Initrd: image("initrd"), Modules: image("modules"), Rootfs: image("rootfs"),
-		Runtime: &Runtime{CommandLine: "quiet", Agent: make([]byte, 32), Firmware: FirmwareSummary{Digest: make([]byte, 48), Sections: [][3]uint32{{1, 2, 3}}, Table: 4, Reset: 5}},
+		Runtime: &rootnode.Runtime{CommandLine: "quiet", Agent: make([]byte, 32), Firmware: rootnode.FirmwareSummary{Digest: make([]byte, 48), Sections: [][3]uint32{{1, 2, 3}}, Table: 4, Reset: 5}},
 	}
 	b.Modules.Verity, b.Rootfs.Verity = bytes.Repeat([]byte{1}, 32), bytes.Repeat([]byte{2}, 32)
 	return b
@@ -26,7 +27,7 @@ func confidentialBase(t *testing.T, s *Store) Base {
 func TestConfidentialPackIsFetchedWithItsFirmware(t *testing.T) {
 	_, origin, node := newOriginAndNode(t)
 	want, key := confidentialBase(t, origin), testKey("owner")
-	pack := Root{Name: "db", Base: must(origin.PutBase(t.Context(), want, key)), Layers: []Entry{want.Modules}}
+	pack := rootnode.Root{Name: "db", Base: must(origin.PutBase(t.Context(), want, key)), Layers: []rootnode.Entry{want.Modules}}
 	pack.Run.Confidential = run.ConfidentialLocked
 	c := must(origin.PutPack(t.Context(), pack, key))
 	check(t, node.Fetch(t.Context(), c, FetchOptions{From: []peer.ID{"origin"}}))
@@ -37,23 +38,26 @@ func TestConfidentialPackIsFetchedWithItsFirmware(t *testing.T) {
 	}
 	_, err := node.Path(base.Firmware)
 	check(t, err)
-	if alone := root.ServiceAlone(&Service{}); alone.Run.Confidential != run.ConfidentialLocked {
+	if alone := root.ServiceAlone(&rootnode.Service{}); alone.Run.Confidential != run.ConfidentialLocked {
 		t.Error("a service of a confidential pack is not confidential")
 	}
 }
 
 func TestHalfConfidentialRootsAreRefused(t *testing.T) {
 	s, key := openStore(t, t.TempDir()), testKey("owner")
-	for name, spoil := range map[string]func(*Base){
-		"no firmware":             func(b *Base) { b.Firmware = Entry{} },
-		"no runtime":              func(b *Base) { b.Runtime = nil },
-		"no initramfs":            func(b *Base) { b.Initrd = Entry{} },
-		"no root of the rootfs":   func(b *Base) { b.Rootfs.Verity = nil },
-		"a short root":            func(b *Base) { b.Modules.Verity = []byte{1} },
-		"a partial block":         func(b *Base) { b.Rootfs = addBytes(t, s, []byte("x"), "rootfs"); b.Rootfs.Verity = b.Modules.Verity },
-		"a line that simulates":   func(b *Base) { b.Runtime.CommandLine = b.Runtime.CommandLineFor(true) },
-		"a zero byte in the line": func(b *Base) { b.Runtime.CommandLine += "\x00" },
-		"no firmware digest":      func(b *Base) { b.Runtime.Firmware.Digest = nil },
+	for name, spoil := range map[string]func(*rootnode.Base){
+		"no firmware":           func(b *rootnode.Base) { b.Firmware = rootnode.Entry{} },
+		"no runtime":            func(b *rootnode.Base) { b.Runtime = nil },
+		"no initramfs":          func(b *rootnode.Base) { b.Initrd = rootnode.Entry{} },
+		"no root of the rootfs": func(b *rootnode.Base) { b.Rootfs.Verity = nil },
+		"a short root":          func(b *rootnode.Base) { b.Modules.Verity = []byte{1} },
+		"a partial block": func(b *rootnode.Base) {
+			b.Rootfs = addBytes(t, s, []byte("x"), "rootfs")
+			b.Rootfs.Verity = b.Modules.Verity
+		},
+		"a line that simulates":   func(b *rootnode.Base) { b.Runtime.CommandLine = b.Runtime.CommandLineFor(true) },
+		"a zero byte in the line": func(b *rootnode.Base) { b.Runtime.CommandLine += "\x00" },
+		"no firmware digest":      func(b *rootnode.Base) { b.Runtime.Firmware.Digest = nil },
 	} {
 		b := confidentialBase(t, s)
 		spoil(&b)
@@ -62,12 +66,12 @@ func TestHalfConfidentialRootsAreRefused(t *testing.T) {
 		}
 	}
 	b := confidentialBase(t, s)
-	base, on := must(s.PutBase(t.Context(), b, key)), RunConfig{Settings: run.Settings{Confidential: run.ConfidentialOn}}
-	for name, r := range map[string]Root{
+	base, on := must(s.PutBase(t.Context(), b, key)), rootnode.RunConfig{Settings: run.Settings{Confidential: run.ConfidentialOn}}
+	for name, r := range map[string]rootnode.Root{
 		"an ordinary pack":       {Base: base},
 		"an ordinary base":       {Base: smallBase(t, s), Run: on},
-		"a layer without a root": {Base: base, Run: on, Layers: []Entry{b.Kernel}},
-		"an unknown mode":        {Base: base, Run: RunConfig{Settings: run.Settings{Confidential: "maybe"}}},
+		"a layer without a root": {Base: base, Run: on, Layers: []rootnode.Entry{b.Kernel}},
+		"an unknown mode":        {Base: base, Run: rootnode.RunConfig{Settings: run.Settings{Confidential: "maybe"}}},
 	} {
 		r.Name = "db"
 		if _, err := s.PutPack(t.Context(), r, key); !errors.Is(err, ErrCorrupt) {

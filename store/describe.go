@@ -10,6 +10,7 @@ import (
 
 	"github.com/formthefog/formation/internal/lists"
 	"github.com/formthefog/formation/store/internal/chunks"
+	"github.com/formthefog/formation/store/rootnode"
 )
 
 // description collects and verifies all blocks of a pack except its leaves. The blocks come in a
@@ -20,7 +21,7 @@ type description struct {
 	limit     int64
 	roots     []signedNode // the requested pack or base, then the pack's base
 	root      rootNode
-	entries   []Entry
+	entries   []rootnode.Entry
 	trees     []*chunks.Tree
 	nodes     map[cid.Cid][]byte // interior nodes to store
 	stage     int
@@ -89,7 +90,7 @@ func (d *description) Add(data []byte) error {
 
 func (d *description) addRoot(data []byte) error {
 	w, _ := d.nextWanted()
-	if len(data) > MaxRoot {
+	if len(data) > rootnode.MaxRoot {
 		return fmt.Errorf("%w: root node of %d bytes", ErrCorrupt, len(data))
 	}
 	if err := verifyBlock(w.cid, data); err != nil {
@@ -162,7 +163,7 @@ func (d *description) advanceToNextNode() error {
 }
 
 func (d *description) EntryRoots() []cid.Cid {
-	return lists.Map(d.entries, func(e Entry) cid.Cid { return e.Root })
+	return lists.Map(d.entries, func(e rootnode.Entry) cid.Cid { return e.Root })
 }
 
 // IsComplete reports whether the last block has been added.

@@ -6,6 +6,8 @@ import (
 	"os"
 
 	"golang.org/x/sys/unix"
+
+	"github.com/formthefog/formation/store/rootnode"
 )
 
 // disk contains the file system calls of a fetch. Tests replace them to inject failures.
@@ -53,7 +55,7 @@ func (s *Store) checkSpace(n int64) error {
 }
 
 // unallocatedBytes returns how much more disk space the images of entries need.
-func (s *Store) unallocatedBytes(entries []Entry) (n int64, err error) {
+func (s *Store) unallocatedBytes(entries []rootnode.Entry) (n int64, err error) {
 	for _, e := range entries {
 		r, err := s.loadImageRecord(e.Root)
 		if err != nil && !errors.Is(err, ErrNotFound) {

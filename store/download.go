@@ -18,6 +18,7 @@ import (
 	"github.com/formthefog/formation/internal/lists"
 	"github.com/formthefog/formation/store/internal/download"
 
+	"github.com/formthefog/formation/store/rootnode"
 	"golang.org/x/sync/errgroup"
 )
 
@@ -236,7 +237,7 @@ func (j *fetchJob) countEntries(d *description) error {
 }
 
 // fetchEntries downloads some of d's entries.
-func (j *fetchJob) fetchEntries(ctx context.Context, d *description, wanted []Entry, first *download.FirstPeer) error {
+func (j *fetchJob) fetchEntries(ctx context.Context, d *description, wanted []rootnode.Entry, first *download.FirstPeer) error {
 	parts, closeAll, err := j.openParts(ctx, d, wanted)
 	if err != nil {
 		return err
@@ -379,7 +380,7 @@ func (s *Store) Announce(ctx context.Context, root cid.Cid) error {
 
 // openParts locks the wanted entries that are incomplete, opens their parts and copies in local chunks.
 // closeAll closes the remaining parts and releases all locks.
-func (j *fetchJob) openParts(ctx context.Context, d *description, wanted []Entry) (parts []*part, closeAll func(), err error) {
+func (j *fetchJob) openParts(ctx context.Context, d *description, wanted []rootnode.Entry) (parts []*part, closeAll func(), err error) {
 	end := func() {
 		for _, p := range parts {
 			j.s.releasePart(p)
@@ -393,7 +394,7 @@ func (j *fetchJob) openParts(ctx context.Context, d *description, wanted []Entry
 	}()
 	var order []int // all jobs lock in the same order, to avoid deadlock
 	for i, e := range d.entries {
-		if slices.ContainsFunc(wanted, func(w Entry) bool { return w.Root == e.Root }) {
+		if slices.ContainsFunc(wanted, func(w rootnode.Entry) bool { return w.Root == e.Root }) {
 			order = append(order, i)
 		}
 	}

@@ -9,6 +9,7 @@ import (
 
 	"github.com/formthefog/formation/store/internal/chunks"
 	"github.com/formthefog/formation/store/internal/download"
+	"github.com/formthefog/formation/store/rootnode"
 )
 
 // part is a partial image together with its record. It implements the part's download.Journal.
@@ -23,7 +24,7 @@ type part struct {
 
 // openPart records a partial image and opens its file. An existing record keeps its id, and so its
 // journal.
-func (s *Store) openPart(e Entry, t *chunks.Tree) (*part, error) {
+func (s *Store) openPart(e rootnode.Entry, t *chunks.Tree) (*part, error) {
 	p := &part{s: s, tree: t}
 	err := s.db.Update(func(tx *bolt.Tx) error {
 		old, err := imageOf(tx, e.Root)

@@ -18,6 +18,7 @@ import (
 	bolt "go.etcd.io/bbolt"
 
 	"github.com/formthefog/formation/internal/testing/testtier"
+	"github.com/formthefog/formation/store/rootnode"
 )
 
 func TestFetchBringsAPackWithItsBase(t *testing.T) {
@@ -306,7 +307,7 @@ func TestHostileDescriptionsAreRefused(t *testing.T) {
 func TestWrongDeclaredHashLeavesNothing(t *testing.T) {
 	net, origin, node := newOriginAndNode(t)
 	e := addBytes(t, origin, randomBytes(90, 1<<20), "layer")
-	r := Root{Version: Version, Name: "bad", Base: smallBase(t, origin), Layers: []Entry{e}}
+	r := rootnode.Root{Version: rootnode.Version, Name: "bad", Base: smallBase(t, origin), Layers: []rootnode.Entry{e}}
 	lie := sha256.Sum256([]byte("another file"))
 	r.Layers[0].SHA256 = lie[:]
 	r.Author, _ = publicKey(testKey("owner"))

@@ -21,6 +21,7 @@ import (
 	"github.com/formthefog/formation/internal/testing/testwait"
 	"github.com/formthefog/formation/p2p/exchange"
 	"github.com/formthefog/formation/store"
+	"github.com/formthefog/formation/store/rootnode"
 )
 
 // The tests of this file run stores over real libp2p hosts on loopback.
@@ -71,7 +72,7 @@ func (p *netPeer) connect(t *testing.T, to *netPeer) {
 func (p *netPeer) pack(t *testing.T, size int) cid.Cid {
 	t.Helper()
 	key := ed25519.NewKeyFromSeed(make([]byte, ed25519.SeedSize))
-	add := func(seed byte, kind string, size int) store.Entry {
+	add := func(seed byte, kind string, size int) rootnode.Entry {
 		data := make([]byte, size)
 		_, _ = rand.NewChaCha8([32]byte{seed}).Read(data) // never fails
 		path := filepath.Join(t.TempDir(), kind)
@@ -80,9 +81,9 @@ func (p *netPeer) pack(t *testing.T, size int) cid.Cid {
 		check(t, err)
 		return e
 	}
-	base, err := p.PutBase(t.Context(), store.Base{Name: "debian:12", Kernel: add(1, "kernel", 1000), Rootfs: add(2, "rootfs", 100<<10)}, key)
+	base, err := p.PutBase(t.Context(), rootnode.Base{Name: "debian:12", Kernel: add(1, "kernel", 1000), Rootfs: add(2, "rootfs", 100<<10)}, key)
 	check(t, err)
-	c, err := p.PutPack(t.Context(), store.Root{Name: "hello", Base: base, Layers: []store.Entry{add(byte(3+size), "layer", size)}}, key)
+	c, err := p.PutPack(t.Context(), rootnode.Root{Name: "hello", Base: base, Layers: []rootnode.Entry{add(byte(3+size), "layer", size)}}, key)
 	check(t, err)
 	return c
 }

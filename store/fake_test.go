@@ -17,6 +17,8 @@ import (
 	blocks "github.com/ipfs/go-block-format"
 	"github.com/ipfs/go-cid"
 	"github.com/libp2p/go-libp2p/core/peer"
+
+	"github.com/formthefog/formation/store/rootnode"
 )
 
 // fakeNet is an in-memory network. Members respond at once unless a test makes them misbehave.
@@ -258,7 +260,7 @@ func randomBytes(seed uint64, size int) []byte {
 	return b
 }
 
-func addBytes(t testing.TB, s *Store, data []byte, kind string) Entry {
+func addBytes(t testing.TB, s *Store, data []byte, kind string) rootnode.Entry {
 	t.Helper()
 	path := filepath.Join(t.TempDir(), "image")
 	check(t, os.WriteFile(path, data, 0o600))
@@ -270,7 +272,7 @@ func addBytes(t testing.TB, s *Store, data []byte, kind string) Entry {
 // smallBase is a base of three chunks or so.
 func smallBase(t testing.TB, s *Store) cid.Cid {
 	t.Helper()
-	c, err := s.PutBase(t.Context(), Base{
+	c, err := s.PutBase(t.Context(), rootnode.Base{
 		Name: "debian:12", Kernel: addBytes(t, s, randomBytes(1, 5000), "kernel"), Initrd: addBytes(t, s, randomBytes(2, 700), "initrd"),
 		Rootfs: addBytes(t, s, randomBytes(3, 600<<10), "rootfs"), Packages: []string{"bash 5"}, Arch: "amd64",
 	}, testKey("publisher"))
@@ -281,7 +283,7 @@ func smallBase(t testing.TB, s *Store) cid.Cid {
 // packOf makes a pack with a small base and one layer of data.
 func packOf(t testing.TB, s *Store, name string, layers ...[]byte) cid.Cid {
 	t.Helper()
-	r := Root{Name: name, Base: smallBase(t, s), Run: RunConfig{VCPU: 1, MemoryBytes: 512 << 20, DiskBytes: 5 << 30}}
+	r := rootnode.Root{Name: name, Base: smallBase(t, s), Run: rootnode.RunConfig{VCPU: 1, MemoryBytes: 512 << 20, DiskBytes: 5 << 30}}
 	for _, data := range layers {
 		r.Layers = append(r.Layers, addBytes(t, s, data, "layer"))
 	}

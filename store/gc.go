@@ -16,6 +16,8 @@ import (
 
 	"github.com/ipfs/go-cid"
 	bolt "go.etcd.io/bbolt"
+
+	"github.com/formthefog/formation/store/rootnode"
 )
 
 // GC deletes unreferenced data and returns the bytes of image files that it freed. It keeps pins,
@@ -243,13 +245,13 @@ func sweepKeys(tx *bolt.Tx, bucket []byte, live func(k []byte) bool) error {
 // Verify reads a pack, base or entry root from disk and checks its hashes. It returns ErrCorrupt
 // for the first image that has changed, or ErrIncomplete if data is missing.
 func (s *Store) Verify(ctx context.Context, c cid.Cid) error {
-	var entries []Entry
+	var entries []rootnode.Entry
 	if r, err := s.loadImageRecord(c); err == nil {
 		e, err := r.toEntry()
 		if err != nil {
 			return err
 		}
-		entries = []Entry{e}
+		entries = []rootnode.Entry{e}
 	} else {
 		n, err := s.loadRoot(c)
 		if err != nil {
@@ -267,7 +269,7 @@ func (s *Store) Verify(ctx context.Context, c cid.Cid) error {
 	return nil
 }
 
-func (s *Store) verifyImage(ctx context.Context, e Entry) error {
+func (s *Store) verifyImage(ctx context.Context, e rootnode.Entry) error {
 	path, err := s.Path(e)
 	if err != nil {
 		return err

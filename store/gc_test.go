@@ -14,6 +14,7 @@ import (
 	bolt "go.etcd.io/bbolt"
 
 	"github.com/formthefog/formation/store/internal/chunks"
+	"github.com/formthefog/formation/store/rootnode"
 )
 
 func imageFiles(t testing.TB, s *Store) int {
@@ -179,7 +180,7 @@ func TestGCAgainstModel(t *testing.T) {
 	for round := range 12 {
 		kept, want := map[cid.Cid]bool{}, map[int]bool{}
 		for range 1 + r.IntN(4) {
-			root := Root{Name: "p", Base: base}
+			root := rootnode.Root{Name: "p", Base: base}
 			use := r.Perm(len(layers))[:r.IntN(4)]
 			for _, i := range use {
 				root.Layers = append(root.Layers, addBytes(t, s, layers[i], "layer"))

@@ -20,29 +20,30 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/formthefog/formation/store/internal/chunks"
+	"github.com/formthefog/formation/store/rootnode"
 )
 
 // AddImage chunks and hashes the file at path and moves it into the store, by copying if it is on
 // another file system. Nothing may write to the file afterwards. kind and format become the fields
 // of the Entry. If the store already has the image, AddImage only removes path.
-func (s *Store) AddImage(ctx context.Context, path, kind, format string) (Entry, error) {
+func (s *Store) AddImage(ctx context.Context, path, kind, format string) (rootnode.Entry, error) {
 	e, nodes, err := chunkFile(ctx, path, kind, format)
 	if err != nil {
-		return Entry{}, fmt.Errorf("add image %s: %w", path, err)
+		return rootnode.Entry{}, fmt.Errorf("add image %s: %w", path, err)
 	}
 	release, err := s.lockEntry(ctx, e.Root)
 	if err != nil {
-		return Entry{}, fmt.Errorf("add image %s: %w", path, err)
+		return rootnode.Entry{}, fmt.Errorf("add image %s: %w", path, err)
 	}
 	defer release()
 	if err := s.adoptFile(e, nodes, path); err != nil {
-		return Entry{}, fmt.Errorf("add image %s: %w", path, err)
+		return rootnode.Entry{}, fmt.Errorf("add image %s: %w", path, err)
 	}
 	return e, nil
 }
 
 // chunkFile splits and hashes a file, and returns its entry and interior nodes.
-func chunkFile(ctx context.Context, path, kind, format string) (e Entry, nodes interiorNodes, err error) {
+func chunkFile(ctx context.Context, path, kind, format string) (e rootnode.Entry, nodes interiorNodes, err error) {
 	f, err := os.Open(path)
 	if err != nil {
 		return e, nil, err
@@ -69,7 +70,7 @@ func chunkFile(ctx context.Context, path, kind, format string) (e Entry, nodes i
 	if err != nil {
 		return e, nil, err
 	}
-	e = Entry{Kind: kind, Root: root.Cid(), Size: st.Size(), SHA256: whole.Sum(nil), Format: format, Chunker: DefaultChunker}
+	e = rootnode.Entry{Kind: kind, Root: root.Cid(), Size: st.Size(), SHA256: whole.Sum(nil), Format: format, Chunker: DefaultChunker}
 	return e, nodes, e.Validate()
 }
 
@@ -121,7 +122,7 @@ func (interiorNodes) Remove(context.Context, cid.Cid) error                     
 func (interiorNodes) RemoveMany(context.Context, []cid.Cid) error                { return errWriteOnly }
 
 // adoptFile moves the file into the store and records it. The caller has locked the entry.
-func (s *Store) adoptFile(e Entry, nodes interiorNodes, path string) error {
+func (s *Store) adoptFile(e rootnode.Entry, nodes interiorNodes, path string) error {
 	old, err := s.touchImage(e.Root)
 	switch {
 	case errors.Is(err, ErrNotFound):
@@ -164,7 +165,7 @@ func (s *Store) touchImage(root cid.Cid) (r imageRecord, err error) {
 }
 
 // moveIntoStore moves path durably to the image's final name.
-func (s *Store) moveIntoStore(path string, e Entry) error {
+func (s *Store) moveIntoStore(path string, e rootnode.Entry) error {
 	final := s.imagePath(e.Root)
 	if path == final {
 		return nil
@@ -257,7 +258,7 @@ func (s *Store) indexImage(r *imageRecord, t *chunks.Tree, nodes interiorNodes) 
 
 // Path returns the image file of an entry, or ErrNotFound or ErrIncomplete. The file has mode 0444
 // and exists until GC removes the image.
-func (s *Store) Path(e Entry) (string, error) {
+func (s *Store) Path(e rootnode.Entry) (string, error) {
 	r, err := s.loadImageRecord(e.Root)
 	if err != nil {
 		return "", fmt.Errorf("image %s: %w", e.Root, err)

@@ -4,6 +4,7 @@ import (
 	"errors"
 	"testing"
 
+	"github.com/formthefog/formation/store/rootnode"
 	"github.com/formthefog/formation/store/run"
 )
 
@@ -11,7 +12,7 @@ func TestOnlyImagePacksGetVersionTwo(t *testing.T) {
 	s := openStore(t, t.TempDir())
 	base := smallBase(t, s)
 	for image, want := range map[string]int{"": 1, "node:22": 2} {
-		id, err := s.PutPack(t.Context(), Root{Name: "web", Base: base, Run: RunConfig{Settings: run.Settings{Image: image}}}, testKey("author"))
+		id, err := s.PutPack(t.Context(), rootnode.Root{Name: "web", Base: base, Run: rootnode.RunConfig{Settings: run.Settings{Image: image}}}, testKey("author"))
 		check(t, err)
 		if root, err := s.Pack(t.Context(), id); err != nil || root.Version != want || root.Run.Image != image {
 			t.Errorf("image %q: %+v, %v", image, root, err)
@@ -30,7 +31,7 @@ func TestVersionAndVariablesMustFitTheKindOfPack(t *testing.T) {
 		{2, "node", "a=b", false}, {2, "node", "a\nb", false}, {2, "node", "", false},
 	} {
 		r := sampleRoot(t)
-		r.Version, r.Run.Image, r.Run.Env = c.version, c.image, []EnvVar{{Key: c.variable}}
+		r.Version, r.Run.Image, r.Run.Env = c.version, c.image, []rootnode.EnvVar{{Key: c.variable}}
 		_, err := decodeRoot(must2(r.Encode()))
 		if c.ok && err != nil || !c.ok && !errors.Is(err, ErrCorrupt) {
 			t.Errorf("%+v: %v", c, err)

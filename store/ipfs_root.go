@@ -4,6 +4,8 @@ import (
 	"fmt"
 
 	"github.com/ipfs/go-cid"
+
+	"github.com/formthefog/formation/store/rootnode"
 )
 
 // kindIPFS is the "kind" of an IPFS root.
@@ -28,16 +30,16 @@ type wireIPFSRoot struct {
 func withCodec(codec uint64, c cid.Cid) cid.Cid { return cid.NewCidV1(codec, c.Hash()) }
 
 // encodeIPFSRoot returns the IPFS root of roots, which are a base, or a pack and its base.
-func encodeIPFSRoot(roots []signedNode, images []Entry, packages []keptImage) ([]byte, cid.Cid, error) {
+func encodeIPFSRoot(roots []signedNode, images []rootnode.Entry, packages []keptImage) ([]byte, cid.Cid, error) {
 	raw := func(c cid.Cid) *link { return &link{Cid: withCodec(cid.Raw, c)} }
-	w := wireIPFSRoot{Version: Version, Kind: kindIPFS, Pack: *raw(roots[0].cid), Sig: *raw(roots[0].sig), Packages: packages}
+	w := wireIPFSRoot{Version: rootnode.Version, Kind: kindIPFS, Pack: *raw(roots[0].cid), Sig: *raw(roots[0].sig), Packages: packages}
 	if len(roots) > 1 {
 		w.Base, w.BaseSig = raw(roots[1].cid), raw(roots[1].sig)
 	}
 	for _, e := range images {
 		w.Images = append(w.Images, link{Cid: e.Root})
 	}
-	return encodeNode(w, MaxRoot)
+	return encodeNode(w, rootnode.MaxRoot)
 }
 
 // decodeIPFSRoot returns nil and no error for a node of another kind.
@@ -46,11 +48,11 @@ func decodeIPFSRoot(data []byte) (*wireIPFSRoot, error) {
 		Version int    `cbor:"v"`
 		Kind    string `cbor:"kind"`
 	}
-	if err := decodeNode(data, MaxRoot, &head); err != nil || head.Kind != kindIPFS {
+	if err := decodeNode(data, rootnode.MaxRoot, &head); err != nil || head.Kind != kindIPFS {
 		return nil, err
 	}
-	if head.Version != Version {
-		return nil, fmt.Errorf("%w: IPFS root of version %d, this program knows %d: upgrade it", ErrCorrupt, head.Version, Version)
+	if head.Version != rootnode.Version {
+		return nil, fmt.Errorf("%w: IPFS root of version %d, this program knows %d: upgrade it", ErrCorrupt, head.Version, rootnode.Version)
 	}
 	var w wireIPFSRoot
 	if err := decoder.Unmarshal(data, &w); err != nil {

@@ -16,6 +16,8 @@ import (
 	"github.com/ipld/go-ipld-prime/codec/dagcbor"
 	cidlink "github.com/ipld/go-ipld-prime/linking/cid"
 	"github.com/ipld/go-ipld-prime/traversal"
+
+	"github.com/formthefog/formation/store/rootnode"
 )
 
 // dag is the content of a CAR file.
@@ -77,7 +79,7 @@ func commitOf(t testing.TB, s *Store, parent cid.Cid, layer []byte) cid.Cid {
 	t.Helper()
 	r, err := s.Pack(t.Context(), parent)
 	check(t, err)
-	r.Parent, r.Layers = &parent, []Entry{addBytes(t, s, layer, "layer")}
+	r.Parent, r.Layers = &parent, []rootnode.Entry{addBytes(t, s, layer, "layer")}
 	c, err := s.PutPack(t.Context(), *r, testKey("owner"))
 	check(t, err)
 	return c

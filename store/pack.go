@@ -7,43 +7,13 @@ import (
 	"github.com/formthefog/formation/store/rootnode"
 )
 
-// Package rootnode defines and documents the parts of a root node.
-type (
-	Root            = rootnode.Root
-	RunConfig       = rootnode.RunConfig
-	Service         = rootnode.Service
-	User            = rootnode.User
-	EnvVar          = rootnode.EnvVar
-	Port            = rootnode.Port
-	Health          = rootnode.Health
-	GPU             = rootnode.GPU
-	SourceRecord    = rootnode.SourceRecord
-	Base            = rootnode.Base
-	Runtime         = rootnode.Runtime
-	FirmwareSummary = rootnode.FirmwareSummary
-	Entry           = rootnode.Entry
-	Digest          = rootnode.Digest
-)
-
-type wireEntry = rootnode.WireEntry
-
-// Format versions of root nodes. Other versions are rejected.
-const (
-	Version             = rootnode.Version
-	ImageVersion        = rootnode.ImageVersion
-	ServicesVersion     = rootnode.ServicesVersion
-	ConfidentialVersion = rootnode.ConfidentialVersion
-)
-
 // Limits of a pack. They are checked before a root is written and before its links are fetched.
 const (
-	MaxRoot      = rootnode.MaxRoot   // bytes of a root node
-	MaxLayers    = rootnode.MaxLayers // layers of a pack
-	MaxChunk     = chunks.MaxSize     // 1 MiB: bytes of one leaf; buzhash makes at most 512 KiB
-	MaxNode      = 256 << 10          // bytes of an interior node (1,024 links are about 50 KiB)
-	MaxLinks     = 1024               // links of an interior node, as boxo's balanced layout makes them
-	MaxDepth     = 5                  // levels of an image's DAG; 1,024⁴ chunks need 5
-	MaxSignature = 4 << 10            // bytes of a detached signature block
+	MaxChunk     = chunks.MaxSize // 1 MiB: bytes of one leaf; buzhash makes at most 512 KiB
+	MaxNode      = 256 << 10      // bytes of an interior node (1,024 links are about 50 KiB)
+	MaxLinks     = 1024           // links of an interior node, as boxo's balanced layout makes them
+	MaxDepth     = 5              // levels of an image's DAG; 1,024⁴ chunks need 5
+	MaxSignature = 4 << 10        // bytes of a detached signature block
 )
 
 const maxInstalls = rootnode.MaxInstalls
@@ -55,10 +25,10 @@ const CallsServicesLabel = rootnode.CallsServicesLabel
 const DefaultChunker = rootnode.DefaultChunker
 
 // SameFiles reports whether two lists of images contain the same files in the same order.
-func SameFiles(a, b []Entry) bool { return rootnode.SameFiles(a, b) }
+func SameFiles(a, b []rootnode.Entry) bool { return rootnode.SameFiles(a, b) }
 
 // totalSize sums the sizes of entries. Comparing each size with limit also prevents overflow.
-func totalSize(entries []Entry, limit int64) (int64, error) {
+func totalSize(entries []rootnode.Entry, limit int64) (int64, error) {
 	var sum int64
 	for _, e := range entries {
 		if e.Size > limit || sum+e.Size > limit {

@@ -8,6 +8,8 @@ import (
 
 	"github.com/ipfs/go-cid"
 	bolt "go.etcd.io/bbolt"
+
+	"github.com/formthefog/formation/store/rootnode"
 )
 
 // Buckets of the database. Numbers in keys and values are big endian.
@@ -20,7 +22,7 @@ var (
 	bPins   = []byte("pins")   // CID → nothing
 	bNames  = []byte("names")  // name → nameRecord
 
-	bPackages = []byte("packages") // digest of an INSTALL → wireEntry
+	bPackages = []byte("packages") // digest of an INSTALL → WireEntry
 
 	allBuckets = [][]byte{bNodes, bRoots, bImages, bByRoot, bLeaves, bPins, bNames, bPackages}
 )
@@ -56,19 +58,19 @@ type nameRecord struct {
 	Set       int64  `cbor:"set"`
 }
 
-func newImageRecord(e Entry, id uint32) imageRecord {
+func newImageRecord(e rootnode.Entry, id uint32) imageRecord {
 	return imageRecord{
 		Root: e.Root.Bytes(), Size: e.Size, SHA256: e.SHA256, Kind: e.Kind, Format: e.Format,
 		Chunker: e.Chunker, Added: time.Now().Unix(), id: id,
 	}
 }
 
-func (r imageRecord) toEntry() (Entry, error) {
+func (r imageRecord) toEntry() (rootnode.Entry, error) {
 	c, err := cid.Cast(r.Root)
 	if err != nil {
-		return Entry{}, fmt.Errorf("%w: image record: %w", ErrCorrupt, err)
+		return rootnode.Entry{}, fmt.Errorf("%w: image record: %w", ErrCorrupt, err)
 	}
-	return Entry{Kind: r.Kind, Root: c, Size: r.Size, SHA256: r.SHA256, Format: r.Format, Chunker: r.Chunker}, nil
+	return rootnode.Entry{Kind: r.Kind, Root: c, Size: r.Size, SHA256: r.SHA256, Format: r.Format, Chunker: r.Chunker}, nil
 }
 
 // location is the position of a chunk in an image.

@@ -15,6 +15,7 @@ import (
 	bolt "go.etcd.io/bbolt"
 
 	"github.com/formthefog/formation/internal/boltfile"
+	"github.com/formthefog/formation/store/rootnode"
 )
 
 // Repairs describes the damage that Open has found. Each text names a file, and has the next step after "; ".
@@ -165,7 +166,7 @@ func (s *Store) adoptImage(root cid.Cid) error {
 	if err != nil {
 		return err
 	}
-	var e Entry
+	var e rootnode.Entry
 	if info.Size() == 0 {
 		err = os.Remove(path)
 	} else {
@@ -183,7 +184,7 @@ func (s *Store) noteLostImage(path, how string) {
 
 // checkImageFile reports whether the file of a complete image is as it was recorded. It reads the file only if something
 // has written to it since.
-func (s *Store) checkImageFile(r imageRecord, e Entry) (bool, error) {
+func (s *Store) checkImageFile(r imageRecord, e rootnode.Entry) (bool, error) {
 	path := s.imagePath(e.Root)
 	info, err := os.Stat(path)
 	switch {

@@ -10,12 +10,14 @@ import (
 
 	"github.com/ipfs/go-cid"
 	bolt "go.etcd.io/bbolt"
+
+	"github.com/formthefog/formation/store/rootnode"
 )
 
 // PutPack fills in Version and Author, then signs, stores and pins the pack. It returns
 // ErrIncomplete unless the base and layers are complete in the store. If the root exceeds a limit,
 // it stores nothing and returns ErrCorrupt or ErrTooLarge.
-func (s *Store) PutPack(ctx context.Context, r Root, key ed25519.PrivateKey) (cid.Cid, error) {
+func (s *Store) PutPack(ctx context.Context, r rootnode.Root, key ed25519.PrivateKey) (cid.Cid, error) {
 	pub, err := publicKey(key)
 	if err != nil {
 		return cid.Undef, fmt.Errorf("put pack: %w", err)
@@ -42,7 +44,7 @@ func (s *Store) PutPack(ctx context.Context, r Root, key ed25519.PrivateKey) (ci
 
 // PutBase fills in Version and Author, then signs, stores and pins the base. It returns
 // ErrIncomplete unless the base's images are complete in the store.
-func (s *Store) PutBase(ctx context.Context, b Base, key ed25519.PrivateKey) (cid.Cid, error) {
+func (s *Store) PutBase(ctx context.Context, b rootnode.Base, key ed25519.PrivateKey) (cid.Cid, error) {
 	pub, err := publicKey(key)
 	if err != nil {
 		return cid.Undef, fmt.Errorf("put base: %w", err)
@@ -65,7 +67,7 @@ func publicKey(key ed25519.PrivateKey) (ed25519.PublicKey, error) {
 	return key.Public().(ed25519.PublicKey), nil
 }
 
-func (s *Store) putRoot(encode func() ([]byte, cid.Cid, error), kind string, entries []Entry, key ed25519.PrivateKey) (cid.Cid, error) {
+func (s *Store) putRoot(encode func() ([]byte, cid.Cid, error), kind string, entries []rootnode.Entry, key ed25519.PrivateKey) (cid.Cid, error) {
 	if _, err := totalSize(entries, s.cfg.MaxPack); err != nil {
 		return cid.Undef, err
 	}
@@ -166,7 +168,7 @@ func (s *Store) loadSignedRoot(c cid.Cid) (r signedNode, n rootNode, err error) 
 
 // Pack reads a pack's root node and verifies its signature. It returns ErrNotFound if c is absent
 // or a base, and ErrCorrupt if verification fails.
-func (s *Store) Pack(_ context.Context, c cid.Cid) (*Root, error) {
+func (s *Store) Pack(_ context.Context, c cid.Cid) (*rootnode.Root, error) {
 	n, err := s.loadRoot(c)
 	if err == nil && n.pack == nil {
 		err = fmt.Errorf("%w: it is a base", ErrNotFound)
@@ -179,7 +181,7 @@ func (s *Store) Pack(_ context.Context, c cid.Cid) (*Root, error) {
 
 // Base reads a base's root node and verifies its signature. It returns ErrNotFound if c is absent
 // or a pack, and ErrCorrupt if verification fails.
-func (s *Store) Base(_ context.Context, c cid.Cid) (*Base, error) {
+func (s *Store) Base(_ context.Context, c cid.Cid) (*rootnode.Base, error) {
 	n, err := s.loadRoot(c)
 	if err == nil && n.base == nil {
 		err = fmt.Errorf("%w: it is a pack", ErrNotFound)
@@ -191,8 +193,8 @@ func (s *Store) Base(_ context.Context, c cid.Cid) (*Base, error) {
 }
 
 // allEntries returns the distinct images of a base, or of a pack and its base, the base's first.
-func (s *Store) allEntries(n rootNode) ([]Entry, error) {
-	var all []Entry
+func (s *Store) allEntries(n rootNode) ([]rootnode.Entry, error) {
+	var all []rootnode.Entry
 	if n.pack != nil {
 		base, err := s.loadRoot(n.pack.Base)
 		if err != nil {
@@ -206,7 +208,7 @@ func (s *Store) allEntries(n rootNode) ([]Entry, error) {
 	return uniqueEntries(append(all, n.entries()...)), nil
 }
 
-func uniqueEntries(entries []Entry) []Entry {
+func uniqueEntries(entries []rootnode.Entry) []rootnode.Entry {
 	seen := map[cid.Cid]bool{}
 	out := entries[:0:0]
 	for _, e := range entries {
@@ -229,7 +231,7 @@ func (s *Store) Complete(_ context.Context, c cid.Cid) (bool, error) {
 	}
 	n, err := s.loadRoot(c)
 	if err == nil {
-		var all []Entry
+		var all []rootnode.Entry
 		if all, err = s.allEntries(n); err == nil {
 			return s.haveAll(all)
 		}
@@ -240,7 +242,7 @@ func (s *Store) Complete(_ context.Context, c cid.Cid) (bool, error) {
 	return false, fmt.Errorf("complete %s: %w", c, err)
 }
 
-func (s *Store) haveAll(entries []Entry) (bool, error) {
+func (s *Store) haveAll(entries []rootnode.Entry) (bool, error) {
 	for _, e := range entries {
 		r, err := s.loadImageRecord(e.Root)
 		if errors.Is(err, ErrNotFound) || err == nil && !r.Whole {
@@ -274,7 +276,7 @@ func (s *Store) SignedRoots(_ context.Context, c cid.Cid) (roots []SignedRoot, e
 }
 
 // Open verifies the signature, and returns the root's CID with either a pack or a base.
-func (r SignedRoot) Open() (cid.Cid, *Root, *Base, error) {
+func (r SignedRoot) Open() (cid.Cid, *rootnode.Root, *rootnode.Base, error) {
 	c := cidOf(cid.DagCBOR, r.Node)
 	pack, base, err := ReadRoot(c, r.Node)
 	if err == nil {

@@ -5,26 +5,27 @@ import (
 	"reflect"
 	"testing"
 
+	"github.com/formthefog/formation/store/rootnode"
 	"github.com/formthefog/formation/store/run"
 )
 
 func TestPacksWithServices(t *testing.T) {
-	for name, spoil := range map[string]func(r *Root, worker *Service){
-		"":                    func(*Root, *Service) {},
-		"an older version":    func(r *Root, _ *Service) { r.Version = ImageVersion },
-		"a name with a path":  func(_ *Root, s *Service) { s.Name = "../disk" },
-		"one name twice":      func(_ *Root, s *Service) { s.Name = "web" },
-		"a missing layer":     func(_ *Root, s *Service) { s.Layers = []int{1} },
-		"one layer twice":     func(_ *Root, s *Service) { s.Layers = []int{0, 0} },
-		"nested services":     func(_ *Root, s *Service) { s.Run.Services = []Service{{Name: "x"}} },
-		"a cycle":             func(_ *Root, s *Service) { s.DependsOn[0].Service = "worker" },
-		"a borrowed network":  func(_ *Root, s *Service) { s.Network = "worker" },
-		"an invalid setting":  func(_ *Root, s *Service) { s.Run.Workdir = "relative" },
-		"a service not image": func(_ *Root, s *Service) { s.Run.Image = "" },
+	for name, spoil := range map[string]func(r *rootnode.Root, worker *rootnode.Service){
+		"":                    func(*rootnode.Root, *rootnode.Service) {},
+		"an older version":    func(r *rootnode.Root, _ *rootnode.Service) { r.Version = rootnode.ImageVersion },
+		"a name with a path":  func(_ *rootnode.Root, s *rootnode.Service) { s.Name = "../disk" },
+		"one name twice":      func(_ *rootnode.Root, s *rootnode.Service) { s.Name = "web" },
+		"a missing layer":     func(_ *rootnode.Root, s *rootnode.Service) { s.Layers = []int{1} },
+		"one layer twice":     func(_ *rootnode.Root, s *rootnode.Service) { s.Layers = []int{0, 0} },
+		"nested services":     func(_ *rootnode.Root, s *rootnode.Service) { s.Run.Services = []rootnode.Service{{Name: "x"}} },
+		"a cycle":             func(_ *rootnode.Root, s *rootnode.Service) { s.DependsOn[0].Service = "worker" },
+		"a borrowed network":  func(_ *rootnode.Root, s *rootnode.Service) { s.Network = "worker" },
+		"an invalid setting":  func(_ *rootnode.Root, s *rootnode.Service) { s.Run.Workdir = "relative" },
+		"a service not image": func(_ *rootnode.Root, s *rootnode.Service) { s.Run.Image = "" },
 	} {
-		r, image := sampleRoot(t), RunConfig{Settings: run.Settings{Image: "app"}}
-		r.Version, r.Run.Image, r.Run.Project = ServicesVersion, "services", "shop"
-		r.Run.Services = []Service{
+		r, image := sampleRoot(t), rootnode.RunConfig{Settings: run.Settings{Image: "app"}}
+		r.Version, r.Run.Image, r.Run.Project = rootnode.ServicesVersion, "services", "shop"
+		r.Run.Services = []rootnode.Service{
 			{Name: "web", Layers: []int{0}, Run: image},
 			{Name: "worker", Layers: []int{0}, Run: image, Network: "web", DependsOn: []run.Dependency{{Service: "web", After: run.AfterReady}}},
 		}

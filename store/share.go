@@ -6,6 +6,8 @@ import (
 
 	"github.com/ipfs/go-cid"
 	bolt "go.etcd.io/bbolt"
+
+	"github.com/formthefog/formation/store/rootnode"
 )
 
 // Share is a complete pack with its base, as IPFS sees it. It never changes, and lists no chunks, so
@@ -13,7 +15,7 @@ import (
 type Share struct {
 	Pack   cid.Cid
 	Root   cid.Cid // the IPFS root
-	Images []Entry
+	Images []rootnode.Entry
 
 	rootBlock []byte
 	nodes     []cid.Cid // root nodes, signatures and interior nodes

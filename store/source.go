@@ -8,10 +8,12 @@ import (
 
 	"github.com/ipfs/go-cid"
 	bolt "go.etcd.io/bbolt"
+
+	"github.com/formthefog/formation/store/rootnode"
 )
 
 // installs returns the digests of a pack's INSTALL steps, and nothing for a base.
-func (n rootNode) installs() []Digest {
+func (n rootNode) installs() []rootnode.Digest {
 	if n.pack == nil || n.pack.Source == nil {
 		return nil
 	}
@@ -20,7 +22,7 @@ func (n rootNode) installs() []Digest {
 
 // PackCID returns the CID that PutPack would give to r, with r.Author as its author. It needs no
 // key, and stores nothing.
-func PackCID(r Root) (cid.Cid, error) {
+func PackCID(r rootnode.Root) (cid.Cid, error) {
 	r.Version = r.FormatVersion()
 	if err := r.Validate(); err != nil {
 		return cid.Undef, fmt.Errorf("pack %s: %w", r.Name, err)
@@ -31,14 +33,14 @@ func PackCID(r Root) (cid.Cid, error) {
 
 // KeepPackages records that the image e contains the packages of an INSTALL. GC then keeps the
 // image as long as a pack whose Source names that INSTALL.
-func (s *Store) KeepPackages(install Digest, e Entry) error {
+func (s *Store) KeepPackages(install rootnode.Digest, e rootnode.Entry) error {
 	return s.updateCatalogue(func(tx *bolt.Tx) error { return putRecord(tx, bPackages, install, e.Wire()) })
 }
 
 // KeptPackages returns the image with the packages of an INSTALL, or ErrNotFound. The store does
 // not check that the image contains them: an import may have brought it.
-func (s *Store) KeptPackages(install Digest) (Entry, error) {
-	var w wireEntry
+func (s *Store) KeptPackages(install rootnode.Digest) (rootnode.Entry, error) {
+	var w rootnode.WireEntry
 	err := s.db.View(func(tx *bolt.Tx) error { return getRecord(tx, bPackages, install, &w) })
 	if err == nil {
 		_, err = s.Path(w.Entry())
@@ -47,7 +49,7 @@ func (s *Store) KeptPackages(install Digest) (Entry, error) {
 		err = ErrNotFound
 	}
 	if err != nil {
-		return Entry{}, fmt.Errorf("packages %x: %w", []byte(install), err)
+		return rootnode.Entry{}, fmt.Errorf("packages %x: %w", []byte(install), err)
 	}
 	return w.Entry(), nil
 }
@@ -55,7 +57,7 @@ func (s *Store) KeptPackages(install Digest) (Entry, error) {
 // markPackages marks the kept packages of a pack.
 func (m *gcMarker) markPackages(n rootNode) {
 	for _, install := range n.installs() {
-		var w wireEntry
+		var w rootnode.WireEntry
 		switch err := getRecord(m.tx, bPackages, install, &w); {
 		case err == nil:
 			m.markImage(w.Root.Cid)
@@ -68,15 +70,15 @@ func (m *gcMarker) markPackages(n rootNode) {
 // sweepPackages deletes the records whose images are gone.
 func sweepPackages(tx *bolt.Tx, m gcMarker) error {
 	return sweepKeys(tx, bPackages, func(install []byte) bool {
-		var w wireEntry
+		var w rootnode.WireEntry
 		return getRecord(tx, bPackages, install, &w) == nil && m.images[w.Root.Cid]
 	})
 }
 
 // keptImage names the image with the packages of one INSTALL.
 type keptImage struct {
-	Install []byte    `cbor:"install"`
-	Image   wireEntry `cbor:"image"`
+	Install []byte             `cbor:"install"`
+	Image   rootnode.WireEntry `cbor:"image"`
 }
 
 const kindPackages = "packages"
@@ -84,10 +86,10 @@ const kindPackages = "packages"
 // wirePackages is a keptImage as a node, for a CAR file that has no IPFS root. Neither is
 // signed, because a rebuild verifies the packages against the archive's own signatures.
 type wirePackages struct {
-	Version int       `cbor:"v"`
-	Kind    string    `cbor:"kind"`
-	Install []byte    `cbor:"install"`
-	Image   wireEntry `cbor:"image"`
+	Version int                `cbor:"v"`
+	Kind    string             `cbor:"kind"`
+	Install []byte             `cbor:"install"`
+	Image   rootnode.WireEntry `cbor:"image"`
 }
 
 // ErrNoPackages means that the store lacks the packages that a pack's INSTALL took.
@@ -113,7 +115,7 @@ func (s *Store) listPackages(c cid.Cid) ([]keptImage, error) {
 }
 
 func (o *carWriter) writePackagesNode(p keptImage) error {
-	data, c, err := encodeNode(wirePackages{Version, kindPackages, p.Install, p.Image}, MaxSignature)
+	data, c, err := encodeNode(wirePackages{rootnode.Version, kindPackages, p.Install, p.Image}, MaxSignature)
 	if err != nil {
 		return err
 	}
@@ -123,7 +125,7 @@ func (o *carWriter) writePackagesNode(p keptImage) error {
 // notePackages remembers a block of a CAR file if it is a node of packages.
 func (x *carIndex) notePackages(c cid.Cid, data []byte) {
 	var w wirePackages
-	if c.Type() == cid.DagCBOR && len(x.packages) < maxInstalls && decodeNode(data, MaxSignature, &w) == nil && w.Kind == kindPackages && w.Version == Version {
+	if c.Type() == cid.DagCBOR && len(x.packages) < maxInstalls && decodeNode(data, MaxSignature, &w) == nil && w.Kind == kindPackages && w.Version == rootnode.Version {
 		x.packages = append(x.packages, keptImage{w.Install, w.Image})
 	}
 }

@@ -9,16 +9,18 @@ import (
 
 	"github.com/ipfs/go-cid"
 	"github.com/libp2p/go-libp2p/core/peer"
+
+	"github.com/formthefog/formation/store/rootnode"
 )
 
-var testInstall = Digest(randomBytes(7, 32))
+var testInstall = rootnode.Digest(randomBytes(7, 32))
 
 // packWithPackages makes a pack with one INSTALL, whose packages depend on seed.
-func packWithPackages(t *testing.T, s *Store, seed uint64) (cid.Cid, Entry) {
+func packWithPackages(t *testing.T, s *Store, seed uint64) (cid.Cid, rootnode.Entry) {
 	t.Helper()
 	kept := addBytes(t, s, randomBytes(seed, 700<<10), "packages")
 	check(t, s.KeepPackages(testInstall, kept))
-	root := Root{Name: "web", Base: smallBase(t, s), Source: &SourceRecord{Digest: randomBytes(8, 32), Installs: []Digest{testInstall}}}
+	root := rootnode.Root{Name: "web", Base: smallBase(t, s), Source: &rootnode.SourceRecord{Digest: randomBytes(8, 32), Installs: []rootnode.Digest{testInstall}}}
 	c, err := s.PutPack(t.Context(), root, testKey("owner"))
 	check(t, err)
 	return c, kept

@@ -14,7 +14,7 @@ import (
 // treeWalker verifies an image's DAG one node at a time, so that a bad node is found before the
 // next is requested. All leaves must be at the same depth, as in boxo's balanced layout.
 type treeWalker struct {
-	entry Entry
+	entry rootnode.Entry
 	min   int64 // minimum chunk size
 	max   int64 // maximum leaves for the declared size
 	tree  *chunks.Tree
@@ -31,7 +31,7 @@ type sizedLink struct {
 	size int64
 }
 
-func newTreeWalker(e Entry) (*treeWalker, error) {
+func newTreeWalker(e rootnode.Entry) (*treeWalker, error) {
 	if err := e.Validate(); err != nil {
 		return nil, err
 	}
@@ -176,7 +176,7 @@ func parseInterior(data []byte, size int64) ([]sizedLink, error) {
 	return out, nil
 }
 
-func readTree(e Entry, get func(cid.Cid) ([]byte, error)) (*chunks.Tree, error) {
+func readTree(e rootnode.Entry, get func(cid.Cid) ([]byte, error)) (*chunks.Tree, error) {
 	w, err := newTreeWalker(e)
 	if err != nil {
 		return nil, err

@@ -12,6 +12,8 @@ import (
 	"github.com/ipfs/boxo/ipld/unixfs"
 	"github.com/ipfs/go-cid"
 	ipld "github.com/ipfs/go-ipld-format"
+
+	"github.com/formthefog/formation/store/rootnode"
 )
 
 // interiorNode makes a UnixFS file node over children with declared sizes.
@@ -90,7 +92,7 @@ func TestHostileTreesAreRefused(t *testing.T) {
 		}, false},
 	} {
 		nodes := interiorNodes{}
-		e := Entry{Kind: "layer", Root: tt.build(nodes), Size: tt.size, SHA256: make([]byte, 32), Format: "raw", Chunker: DefaultChunker}
+		e := rootnode.Entry{Kind: "layer", Root: tt.build(nodes), Size: tt.size, SHA256: make([]byte, 32), Format: "raw", Chunker: DefaultChunker}
 		got, err := readTree(e, nodes.get)
 		if tt.good && err != nil || !tt.good && !errors.Is(err, ErrCorrupt) {
 			t.Errorf("%s: %v", name, err)
@@ -117,11 +119,11 @@ func TestRepeatedNodesAreBounded(t *testing.T) {
 		c = interiorNode(t, nodes, links...)
 		size *= MaxLinks
 	}
-	e := Entry{Kind: "layer", Root: c, Size: size, SHA256: make([]byte, 32), Format: "raw", Chunker: "size-1048576"}
+	e := rootnode.Entry{Kind: "layer", Root: c, Size: size, SHA256: make([]byte, 32), Format: "raw", Chunker: "size-1048576"}
 	if _, err := readTree(e, nodes.get); !errors.Is(err, ErrCorrupt) {
 		t.Errorf("a million leaves of 128 KiB with a chunk size of 1 MiB: got %v, want ErrCorrupt", err)
 	}
-	if _, err := totalSize([]Entry{e}, 64<<30); !errors.Is(err, ErrTooLarge) {
+	if _, err := totalSize([]rootnode.Entry{e}, 64<<30); !errors.Is(err, ErrTooLarge) {
 		t.Errorf("128 GiB: %v", err)
 	}
 }
@@ -166,23 +168,23 @@ func TestPutRejectsIncompletePacks(t *testing.T) {
 	e := addBytes(t, s, randomBytes(151, 1000), "layer")
 	missing := e
 	missing.Root = cidOf(cid.Raw, []byte("missing"))
-	if _, err := s.PutPack(t.Context(), Root{Name: "x", Base: base, Layers: []Entry{missing}}, testKey("o")); !errors.Is(err, ErrIncomplete) {
+	if _, err := s.PutPack(t.Context(), rootnode.Root{Name: "x", Base: base, Layers: []rootnode.Entry{missing}}, testKey("o")); !errors.Is(err, ErrIncomplete) {
 		t.Errorf("missing layer: %v", err)
 	}
 	lying := e
 	lying.Size++
-	if _, err := s.PutPack(t.Context(), Root{Name: "x", Base: base, Layers: []Entry{lying}}, testKey("o")); !errors.Is(err, ErrCorrupt) {
+	if _, err := s.PutPack(t.Context(), rootnode.Root{Name: "x", Base: base, Layers: []rootnode.Entry{lying}}, testKey("o")); !errors.Is(err, ErrCorrupt) {
 		t.Errorf("another size: %v", err)
 	}
-	if _, err := s.PutPack(t.Context(), Root{Name: "x", Base: e.Root}, testKey("o")); err == nil {
+	if _, err := s.PutPack(t.Context(), rootnode.Root{Name: "x", Base: e.Root}, testKey("o")); err == nil {
 		t.Error("PutPack accepted an image as the base")
 	}
-	if _, err := s.PutPack(t.Context(), Root{Name: "Bad Name", Base: base}, testKey("o")); !errors.Is(err, ErrCorrupt) {
+	if _, err := s.PutPack(t.Context(), rootnode.Root{Name: "Bad Name", Base: base}, testKey("o")); !errors.Is(err, ErrCorrupt) {
 		t.Errorf("bad name: %v", err)
 	}
-	a, err := s.PutPack(t.Context(), Root{Name: "x", Base: base, Layers: []Entry{e}}, testKey("o"))
+	a, err := s.PutPack(t.Context(), rootnode.Root{Name: "x", Base: base, Layers: []rootnode.Entry{e}}, testKey("o"))
 	check(t, err)
-	b, err := s.PutPack(t.Context(), Root{Name: "x", Base: base, Layers: []Entry{e}}, testKey("o"))
+	b, err := s.PutPack(t.Context(), rootnode.Root{Name: "x", Base: base, Layers: []rootnode.Entry{e}}, testKey("o"))
 	if err != nil || a != b {
 		t.Errorf("storing the same pack twice gave %v and %v, %v", a, b, err)
 	}

@@ -24,6 +24,7 @@ import (
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/p2p"
 	"github.com/formthefog/formation/store"
+	"github.com/formthefog/formation/store/rootnode"
 )
 
 // An impossible backup or restore fails at once, with a hint.
@@ -60,7 +61,7 @@ func TestImpossibleBackupsAreRefused(t *testing.T) {
 func TestRestoreReportsTheNodesRefusal(t *testing.T) {
 	h := newHome(t)
 	w := h.shelf()
-	pack := w.pack("one", "a", func(*store.Root) {})
+	pack := w.pack("one", "a", func(*rootnode.Root) {})
 	w.close()
 	id := h.addInstance(appspec.Spec{Policy: appspec.Policy{Name: "db", Replicas: 1}})
 	must(t, h.daemon.SetClaims(t.Context(), []crdt.Claim{{Instance: id, Owner: stmt.KeyOf(h.owner), Phase: crdt.ClaimRunning, Ready: true, Generation: 1}}))

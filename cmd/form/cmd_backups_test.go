@@ -20,6 +20,7 @@ import (
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/p2p"
 	"github.com/formthefog/formation/store"
+	"github.com/formthefog/formation/store/rootnode"
 )
 
 func (h *home) answers(args string, code int, says string) {
@@ -73,7 +74,7 @@ func (emptyDisk) HasBlock(int64) bool { return false }
 func TestBackupsInAFolderNeedOnlyTheKey(t *testing.T) {
 	h, dir := newHome(t), t.TempDir()
 	w := h.shelf()
-	pack := cid.MustParse(w.pack("one", "a", func(*store.Root) {}))
+	pack := cid.MustParse(w.pack("one", "a", func(*rootnode.Root) {}))
 	w.close()
 	ids := map[string]string{}
 	_, c, _ := h.app()

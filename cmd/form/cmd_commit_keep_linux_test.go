@@ -13,7 +13,7 @@ import (
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/internal/testing/imagetest"
-	"github.com/formthefog/formation/store"
+	"github.com/formthefog/formation/store/rootnode"
 	settings "github.com/formthefog/formation/store/run"
 )
 
@@ -68,7 +68,7 @@ func TestUpKeepsACommitWhileTheFilesAreTheSame(t *testing.T) {
 	h.expect("up -d", api.ExitOK, "x created")
 	parent, w := cid.MustParse(h.service("x").Pack), h.shelf()
 	root := *imagetest.Must(w.s.Pack(t.Context(), parent))
-	root.Layers, root.Parent, root.Message = append([]store.Entry{w.image("layer", "fix")}, root.Layers...), &parent, "hotfix"
+	root.Layers, root.Parent, root.Message = append([]rootnode.Entry{w.image("layer", "fix")}, root.Layers...), &parent, "hotfix"
 	commit := imagetest.Must(w.s.PutPack(t.Context(), root, h.owner)).String()
 	w.close()
 	h.change(h.service("x").ID, func(s *appspec.Spec) { s.Pack = commit })

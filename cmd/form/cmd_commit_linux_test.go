@@ -18,7 +18,7 @@ import (
 	"github.com/formthefog/formation/fogvm/guestwire"
 	"github.com/formthefog/formation/internal/codes"
 	"github.com/formthefog/formation/internal/testing/imagetest"
-	"github.com/formthefog/formation/store"
+	"github.com/formthefog/formation/store/rootnode"
 )
 
 func (h *dataHome) history() (steps []rollback.HistoryEntry) {
@@ -30,7 +30,7 @@ func (h *dataHome) history() (steps []rollback.HistoryEntry) {
 func (h *dataHome) otherCommit() string {
 	w, parent := h.shelf(), cid.MustParse(h.pack)
 	defer w.close()
-	return w.pack("two", "b", func(r *store.Root) { r.Parent = &parent })
+	return w.pack("two", "b", func(r *rootnode.Root) { r.Parent = &parent })
 }
 
 func TestTwoCommitsAtOnceAreBothKept(t *testing.T) {

@@ -21,6 +21,7 @@ import (
 	"github.com/formthefog/formation/crdt/authors"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/store"
+	"github.com/formthefog/formation/store/rootnode"
 	storerun "github.com/formthefog/formation/store/run"
 )
 
@@ -37,12 +38,12 @@ func (h *home) shelf() *packShelf {
 	s, err := store.Open(store.Config{Dir: kit.DefaultDir("", os.Getenv).Store()})
 	must(h.t, err)
 	w := &packShelf{t: h.t, s: s, h: h}
-	w.base, err = s.PutBase(context.Background(), store.Base{Name: "test:1", Kernel: w.image("kernel", "k"), Rootfs: w.image("rootfs", "r")}, h.owner)
+	w.base, err = s.PutBase(context.Background(), rootnode.Base{Name: "test:1", Kernel: w.image("kernel", "k"), Rootfs: w.image("rootfs", "r")}, h.owner)
 	must(h.t, err)
 	return w
 }
 
-func (w *packShelf) image(kind, text string) store.Entry {
+func (w *packShelf) image(kind, text string) rootnode.Entry {
 	w.t.Helper()
 	path := filepath.Join(w.t.TempDir(), kind)
 	must(w.t, os.WriteFile(path, []byte(text), 0o600))
@@ -52,11 +53,11 @@ func (w *packShelf) image(kind, text string) store.Entry {
 }
 
 // pack stores a pack with one layer: data is its bytes, and files identifies its content.
-func (w *packShelf) pack(data, files string, change func(*store.Root)) string {
+func (w *packShelf) pack(data, files string, change func(*rootnode.Root)) string {
 	w.t.Helper()
 	e := w.image("layer", data)
-	e.Files = store.Digest(bytes.Repeat([]byte(files[:1]), 32))
-	r := store.Root{Name: "web", Base: w.base, Layers: []store.Entry{e}, Run: store.RunConfig{
+	e.Files = rootnode.Digest(bytes.Repeat([]byte(files[:1]), 32))
+	r := rootnode.Root{Name: "web", Base: w.base, Layers: []rootnode.Entry{e}, Run: rootnode.RunConfig{
 		VCPU: 1, MemoryBytes: 256 << 20, DiskBytes: 5 << 30, Replicas: 1, Entrypoint: []string{"/bin/true"},
 	}}
 	if change != nil {
@@ -71,12 +72,12 @@ func (w *packShelf) close() {
 	must(w.t, w.s.Close())
 }
 
-func withReplicas(n int) func(*store.Root) {
-	return func(r *store.Root) { r.Run.Replicas = n }
+func withReplicas(n int) func(*rootnode.Root) {
+	return func(r *rootnode.Root) { r.Run.Replicas = n }
 }
 
-func withEphemeral(path string) func(*store.Root) {
-	return func(r *store.Root) { r.Run.Ephemeral = []string{path} }
+func withEphemeral(path string) func(*rootnode.Root) {
+	return func(r *rootnode.Root) { r.Run.Ephemeral = []string{path} }
 }
 
 func TestShipKeepsTheDiskUnlessItsOwnerGivesItUp(t *testing.T) {
@@ -93,28 +94,28 @@ func TestShipKeepsTheDiskUnlessItsOwnerGivesItUp(t *testing.T) {
 		{name: "the same pack", next: func(w *packShelf) string { return w.pack("one", "a", nil) }, keeps: true, same: true, says: "is already up to date"},
 		{name: "compressed otherwise", next: func(w *packShelf) string { return w.pack("two", "a", nil) }, keeps: true, same: true, says: "is already up to date"},
 		{name: "a pack that records its source", next: func(w *packShelf) string {
-			return w.pack("one", "a", func(r *store.Root) { r.Source = &store.SourceRecord{Digest: make(store.Digest, 32)} })
+			return w.pack("one", "a", func(r *rootnode.Root) { r.Source = &rootnode.SourceRecord{Digest: make(rootnode.Digest, 32)} })
 		}, keeps: true},
 		{name: "another description", next: func(w *packShelf) string {
-			return w.pack("one", "a", func(r *store.Root) { r.Description = "hello" })
+			return w.pack("one", "a", func(r *rootnode.Root) { r.Description = "hello" })
 		}, keeps: true},
 		{name: "more memory, different compression", next: func(w *packShelf) string {
-			return w.pack("two", "a", func(r *store.Root) { r.Run.MemoryBytes *= 2 })
+			return w.pack("two", "a", func(r *rootnode.Root) { r.Run.MemoryBytes *= 2 })
 		}, keeps: true},
 		{name: "a larger disk", next: func(w *packShelf) string {
-			return w.pack("one", "a", func(r *store.Root) { r.Run.DiskBytes = 6 << 30 })
+			return w.pack("one", "a", func(r *rootnode.Root) { r.Run.DiskBytes = 6 << 30 })
 		}, keeps: true},
 		{name: "a smaller disk", next: func(w *packShelf) string {
-			return w.pack("one", "a", func(r *store.Root) { r.Run.DiskBytes = 1 << 30 })
+			return w.pack("one", "a", func(r *rootnode.Root) { r.Run.DiskBytes = 1 << 30 })
 		}, keeps: true, same: true, code: api.ExitUsage, says: "the disk of web has 5 GiB, 2 GiB of it in use, and cannot shrink to 1 GiB\nhint: keep its size in the Formfile: DISK 5G\n"},
 		{name: "shrinking an empty disk", next: func(w *packShelf) string {
-			return w.pack("one", "a", func(r *store.Root) { r.Run.DiskBytes = 1 << 30 })
+			return w.pack("one", "a", func(r *rootnode.Root) { r.Run.DiskBytes = 1 << 30 })
 		}, empty: true},
 		{name: "a smaller disk with --new-disk", next: func(w *packShelf) string {
-			return w.pack("one", "a", func(r *store.Root) { r.Run.DiskBytes = 1 << 30 })
+			return w.pack("one", "a", func(r *rootnode.Root) { r.Run.DiskBytes = 1 << 30 })
 		}, flags: "--new-disk", says: "the disk of web is replaced by an empty one; to undo this release and get the old disk back: form disk restore web\n"},
 		{name: "the same files from a recorded source", next: func(w *packShelf) string {
-			return w.pack("one", "a", func(r *store.Root) { r.Source = &store.SourceRecord{Digest: make(store.Digest, 32)} })
+			return w.pack("one", "a", func(r *rootnode.Root) { r.Source = &rootnode.SourceRecord{Digest: make(rootnode.Digest, 32)} })
 		}, keeps: true},
 		{name: "other files", next: func(w *packShelf) string { return w.pack("two", "b", nil) }, keeps: true},
 		{name: "other files on an empty disk", next: func(w *packShelf) string { return w.pack("two", "b", nil) }, empty: true, keeps: true},
@@ -122,7 +123,9 @@ func TestShipKeepsTheDiskUnlessItsOwnerGivesItUp(t *testing.T) {
 			says: "web is ephemeral and has different files, so its disk is replaced by an empty one; to undo this release and get the old disk back: form disk restore web\n"},
 		{name: "other files with an ephemeral folder", next: func(w *packShelf) string { return w.pack("two", "b", withEphemeral("/cache")) }, keeps: true},
 		{name: "other files of an ephemeral app, disk kept", next: func(w *packShelf) string { return w.pack("two", "b", withEphemeral("/")) }, flags: "--keep-disk", keeps: true},
-		{name: "the same files, disk kept", next: func(w *packShelf) string { return w.pack("two", "a", func(r *store.Root) { r.Description = "hello" }) }, flags: "--keep-disk", keeps: true},
+		{name: "the same files, disk kept", next: func(w *packShelf) string {
+			return w.pack("two", "a", func(r *rootnode.Root) { r.Description = "hello" })
+		}, flags: "--keep-disk", keeps: true},
 		{name: "both flags", next: func(w *packShelf) string { return w.pack("two", "b", nil) }, flags: "--keep-disk --new-disk", keeps: true, same: true,
 			code: api.ExitUsage, says: "cannot be combined"},
 	} {
@@ -184,10 +187,10 @@ func TestDiskRestore(t *testing.T) {
 	h.daemon.word = api.StatusSuccess
 	ctx := context.Background()
 	w := h.shelf()
-	one := w.pack("one", "a", func(r *store.Root) { r.Run.Expose = []store.Port{{Port: 5432, Proto: "tcp"}} })
-	local := w.pack("one", "a", func(r *store.Root) { r.Description = "no node has it" })
-	twin := w.pack("twin", "b", func(r *store.Root) { r.Description = "the files of two" })
-	two := w.pack("two", "b", func(r *store.Root) { r.Run.MemoryBytes, r.Run.Replicas = 512<<20, 2 })
+	one := w.pack("one", "a", func(r *rootnode.Root) { r.Run.Expose = []rootnode.Port{{Port: 5432, Proto: "tcp"}} })
+	local := w.pack("one", "a", func(r *rootnode.Root) { r.Description = "no node has it" })
+	twin := w.pack("twin", "b", func(r *rootnode.Root) { r.Description = "the files of two" })
+	two := w.pack("two", "b", func(r *rootnode.Root) { r.Run.MemoryBytes, r.Run.Replicas = 512<<20, 2 })
 	w.close()
 	id := h.addInstance(appspec.Spec{Policy: appspec.Policy{Name: "web", Replicas: 1}})
 	must(t, h.daemon.SetNode(ctx, crdt.Node{Addrs: h.daemon.addrs, Holds: []string{one, two, twin}}))
@@ -306,7 +309,7 @@ func TestRollbackAfterAChangeOfSettings(t *testing.T) {
 	h.daemon.listen(t)
 	h.daemon.word = api.StatusSuccess
 	w := h.shelf()
-	zeroth, first, second := w.pack("zero", "b", nil), w.pack("one", "a", nil), w.pack("one", "a", func(r *store.Root) { r.Run.MemoryBytes *= 2 })
+	zeroth, first, second := w.pack("zero", "b", nil), w.pack("one", "a", nil), w.pack("one", "a", func(r *rootnode.Root) { r.Run.MemoryBytes *= 2 })
 	w.close()
 	h.wantMessage("ship "+first, api.ExitOK, "")
 	spec := h.daemon.View().InstancesOf(stmt.KeyOf(h.owner))[0]
@@ -328,7 +331,7 @@ func TestANewDiskSaysThatTheVolumesStay(t *testing.T) {
 	h := newHome(t)
 	h.daemon.listen(t)
 	h.daemon.word = api.StatusSuccess
-	withVolume := func(r *store.Root) { r.Run.Volumes = []storerun.Volume{{Path: "/data", Bytes: 1 << 30}} }
+	withVolume := func(r *rootnode.Root) { r.Run.Volumes = []storerun.Volume{{Path: "/data", Bytes: 1 << 30}} }
 	w := h.shelf()
 	first, next := w.pack("one", "a", withVolume), w.pack("two", "b", withVolume)
 	w.close()

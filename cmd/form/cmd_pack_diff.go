@@ -11,6 +11,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/owner/pack/packer"
 	"github.com/formthefog/formation/cmd/internal/protocol/text/phrase"
 	"github.com/formthefog/formation/store"
+	"github.com/formthefog/formation/store/rootnode"
 )
 
 func newPackDiffCommand(a *app) *cobra.Command {
@@ -30,7 +31,7 @@ differ.`,
 
 func (a *app) runPackDiff(ctx context.Context, s *store.Store, from, to string, withFiles bool) error {
 	var ids [2]cid.Cid
-	var roots [2]*store.Root
+	var roots [2]*rootnode.Root
 	for i, arg := range []string{from, to} {
 		id, err := a.resolvePack(ctx, s, arg)
 		if err != nil {

@@ -16,6 +16,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/protocol/text/phrase"
 	"github.com/formthefog/formation/internal/lists"
 	"github.com/formthefog/formation/store"
+	"github.com/formthefog/formation/store/rootnode"
 )
 
 func newPackInspectCommand(a *app) *cobra.Command {
@@ -55,7 +56,7 @@ func (a *app) runPackInspect(ctx context.Context, s *store.Store, arg string) er
 	return a.p.PrintResult(v, func(w io.Writer) { writePack(w, v, root) })
 }
 
-func writeBase(w io.Writer, id cid.Cid, b *store.Base) {
+func writeBase(w io.Writer, id cid.Cid, b *rootnode.Base) {
 	cli.Pairs(w,
 		[2]string{"cid", id.String()}, [2]string{"kind", "base"}, [2]string{"name", b.Name},
 		[2]string{"author", packer.AuthorOf(b.Author)}, [2]string{"arch", b.Arch}, [2]string{"kernel", b.KernelVersion},
@@ -64,7 +65,7 @@ func writeBase(w io.Writer, id cid.Cid, b *store.Base) {
 	writeEntries(w, b.Entries()...)
 }
 
-func writePack(w io.Writer, v packJSON, p *store.Root) {
+func writePack(w io.Writer, v packJSON, p *rootnode.Root) {
 	r := p.Run
 	var expose []string
 	for _, x := range r.Expose {
@@ -77,8 +78,8 @@ func writePack(w io.Writer, v packJSON, p *store.Root) {
 		}
 		expose = append(expose, text)
 	}
-	users := lists.Join(r.Users, " ", func(u store.User) string { return u.Name })
-	env := lists.Join(r.Env, " ", func(e store.EnvVar) string { return e.Key })
+	users := lists.Join(r.Users, " ", func(u rootnode.User) string { return u.Name })
+	env := lists.Join(r.Env, " ", func(e rootnode.EnvVar) string { return e.Key })
 	parent := ""
 	if p.Parent != nil {
 		parent = p.Parent.String()
@@ -98,7 +99,7 @@ func writePack(w io.Writer, v packJSON, p *store.Root) {
 	}, r.Settings.Pairs()...)...)
 	if len(r.Services) > 0 {
 		fmt.Fprintln(w)
-		cli.TableOf(w, r.Services, []string{"SERVICE", "IMAGE", "ENTRYPOINT"}, func(s store.Service) []string {
+		cli.TableOf(w, r.Services, []string{"SERVICE", "IMAGE", "ENTRYPOINT"}, func(s rootnode.Service) []string {
 			return []string{s.Name, s.Run.Image, packer.QuoteArgs(s.Run.Entrypoint)}
 		})
 	}
@@ -108,8 +109,8 @@ func writePack(w io.Writer, v packJSON, p *store.Root) {
 	}
 }
 
-func writeEntries(w io.Writer, entries ...store.Entry) {
-	cli.TableOf(w, entries, []string{"ENTRY", "ROOT", "SIZE", "FORMAT"}, func(e store.Entry) []string {
+func writeEntries(w io.Writer, entries ...rootnode.Entry) {
+	cli.TableOf(w, entries, []string{"ENTRY", "ROOT", "SIZE", "FORMAT"}, func(e rootnode.Entry) []string {
 		return []string{e.Kind, e.Root.String(), phrase.Bytes(uint64(e.Size)), e.Format}
 	})
 }
@@ -118,28 +119,28 @@ func writeEntries(w io.Writer, entries ...store.Entry) {
 // in seconds, and lists that are never null. Its fields hide embedded fields with the same key.
 type packJSON struct {
 	CID string `json:"cid"`
-	*store.Root
-	Layers []store.Entry `json:"layers"`
-	Run    runJSON       `json:"run"`
-	Author string        `json:"author"`
+	*rootnode.Root
+	Layers []rootnode.Entry `json:"layers"`
+	Run    runJSON          `json:"run"`
+	Author string           `json:"author"`
 
 	Published bool   `json:"published,omitempty"`
 	IPFSRoot  string `json:"ipfs_root,omitempty"`
 }
 
 type runJSON struct {
-	store.RunConfig
-	Users      []userJSON     `json:"users"`
-	Env        []store.EnvVar `json:"env"`
-	Entrypoint []string       `json:"entrypoint"`
-	Expose     []store.Port   `json:"expose"`
-	Health     *healthJSON    `json:"health,omitempty"`
-	GPU        []store.GPU    `json:"gpu"`
-	Labels     []store.EnvVar `json:"labels"`
+	rootnode.RunConfig
+	Users      []userJSON        `json:"users"`
+	Env        []rootnode.EnvVar `json:"env"`
+	Entrypoint []string          `json:"entrypoint"`
+	Expose     []rootnode.Port   `json:"expose"`
+	Health     *healthJSON       `json:"health,omitempty"`
+	GPU        []rootnode.GPU    `json:"gpu"`
+	Labels     []rootnode.EnvVar `json:"labels"`
 }
 
 type userJSON struct {
-	store.User
+	rootnode.User
 	SSHAuthorizedKeys []string `json:"ssh_authorized_keys"`
 	Groups            []string `json:"groups"`
 }
@@ -157,13 +158,13 @@ type healthJSON struct {
 
 type baseJSON struct {
 	CID string `json:"cid"`
-	*store.Base
+	*rootnode.Base
 	Packages []string `json:"packages"`
 	Author   string   `json:"author"`
 }
 
 // newPackJSON converts a pack, and redacts its password hashes.
-func newPackJSON(id cid.Cid, pack *store.Root) packJSON {
+func newPackJSON(id cid.Cid, pack *rootnode.Root) packJSON {
 	p := packer.Redact(pack)
 	r := p.Run
 	w := packJSON{

@@ -18,6 +18,7 @@ import (
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/internal/lists"
 	"github.com/formthefog/formation/store"
+	"github.com/formthefog/formation/store/rootnode"
 )
 
 // wordListener is a stderr that signals when a word is written.
@@ -76,18 +77,18 @@ func TestNeededBaseIsNotRemoved(t *testing.T) {
 func TestInspectJSON(t *testing.T) {
 	id := cid.MustParse(somePack)
 	author := stmt.KeyOf(testKey(1))
-	full := &store.Root{
+	full := &rootnode.Root{
 		Name: "web", Base: id, Author: author[:], Salt: []byte("salt"),
-		Run: store.RunConfig{
-			Users:  []store.User{{Name: "u", PasswordHash: "$6$x"}},
-			Health: &store.Health{Kind: "tcp", Port: 80, Interval: 1500, Timeout: 2000, Retries: 3},
+		Run: rootnode.RunConfig{
+			Users:  []rootnode.User{{Name: "u", PasswordHash: "$6$x"}},
+			Health: &rootnode.Health{Kind: "tcp", Port: 80, Interval: 1500, Timeout: 2000, Retries: 3},
 		},
 	}
 	for name, v := range map[string]any{
 		"pack":     newPackJSON(id, full),
-		"bare":     newPackJSON(id, &store.Root{Base: id}),
-		"base":     baseJSON{Base: &store.Base{}, Packages: lists.OrEmpty[string](nil)},
-		"no lists": lists.OrEmpty[store.Port](nil),
+		"bare":     newPackJSON(id, &rootnode.Root{Base: id}),
+		"base":     baseJSON{Base: &rootnode.Base{}, Packages: lists.OrEmpty[string](nil)},
+		"no lists": lists.OrEmpty[rootnode.Port](nil),
 	} {
 		b, err := json.Marshal(v)
 		// A missing entry has a null root, which is not a list.

@@ -20,7 +20,7 @@ import (
 	"github.com/formthefog/formation/crdt/nodelabel"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/internal/codes"
-	"github.com/formthefog/formation/store"
+	"github.com/formthefog/formation/store/rootnode"
 	storerun "github.com/formthefog/formation/store/run"
 )
 
@@ -59,7 +59,7 @@ func TestInterruptedRestoreResumes(t *testing.T) {
 	h.daemon.listen(t)
 	h.daemon.word = api.StatusSuccess
 	w := h.shelf()
-	pack := w.pack("one", "a", func(r *store.Root) { r.Run.Volumes = []storerun.Volume{{Path: "/data", Bytes: 1 << 30}} })
+	pack := w.pack("one", "a", func(r *rootnode.Root) { r.Run.Volumes = []storerun.Volume{{Path: "/data", Bytes: 1 << 30}} })
 	w.close()
 	ctx := context.Background()
 	must(t, h.daemon.SetNode(ctx, crdt.Node{Holds: []string{pack}, Addrs: h.daemon.addrs}))

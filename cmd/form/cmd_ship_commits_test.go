@@ -8,14 +8,14 @@ import (
 	"github.com/formthefog/formation/cmd/internal/protocol/api"
 	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/internal/testing/imagetest"
-	"github.com/formthefog/formation/store"
+	"github.com/formthefog/formation/store/rootnode"
 )
 
 // addCommit gives an instance a pack with one more layer, as form commit does.
 func (h *home) addCommit(id, message string) string {
 	parent, w := cid.MustParse(h.spec(id).Pack), h.shelf()
 	root := *imagetest.Must(w.s.Pack(h.t.Context(), parent))
-	root.Layers, root.Parent, root.Message = append([]store.Entry{w.image("layer", message)}, root.Layers...), &parent, message
+	root.Layers, root.Parent, root.Message = append([]rootnode.Entry{w.image("layer", message)}, root.Layers...), &parent, message
 	commit := imagetest.Must(w.s.PutPack(h.t.Context(), root, h.owner)).String()
 	w.close()
 	h.change(id, func(s *appspec.Spec) { s.Pack = commit })

@@ -19,8 +19,8 @@ import (
 	"github.com/formthefog/formation/cmd/internal/protocol/api"
 	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/internal/testing/imagetest"
-	"github.com/formthefog/formation/store"
 	"github.com/formthefog/formation/store/formfile"
+	"github.com/formthefog/formation/store/rootnode"
 )
 
 // shipper is a user with the default base, in an empty folder, whose pulls all go to one registry.
@@ -80,7 +80,7 @@ func (u *shipper) expect(code int, says, line string, more ...string) string {
 	return strings.TrimSpace(out)
 }
 
-func (u *shipper) packOf(instance string) *store.Root {
+func (u *shipper) packOf(instance string) *rootnode.Root {
 	u.t.Helper()
 	w := u.shelf()
 	defer w.close()
@@ -157,7 +157,7 @@ func TestMistypedNamesRunNoImage(t *testing.T) {
 	u.write("redis/README", "")
 	w := u.shelf()
 	w.pack("one", "a", nil)
-	own := w.pack("one", "a", func(r *store.Root) { r.Name = "nginx" })
+	own := w.pack("one", "a", func(r *rootnode.Root) { r.Name = "nginx" })
 	w.close()
 	u.expect(api.ExitNotFound, "did you mean apps/web?", "ship apps/wbe")
 	u.expect(api.ExitNotFound, "add its tag: apps/wbe:latest", "pack build apps/wbe")
@@ -210,7 +210,7 @@ func TestWorkerDoesNotWaitForTheServersPorts(t *testing.T) {
 	u.expectSettings(id, "1 512M 5G [] [9000/tcp] [work it's] health=false")
 
 	w := u.shelf()
-	pack := w.pack("one", "a", func(r *store.Root) { r.Run.VCPU, r.Run.Expose = 3, []store.Port{{Port: 80, Proto: "tcp"}} })
+	pack := w.pack("one", "a", func(r *rootnode.Root) { r.Run.VCPU, r.Run.Expose = 3, []rootnode.Port{{Port: 80, Proto: "tcp"}} })
 	w.close()
 	u.expectSettings(u.expect(0, "", "ship --name job --command work "+pack), "3 256M 5G [] [] [work] health=false")
 	u.expect(0, "", "ship "+pack)
@@ -241,14 +241,14 @@ func TestFilesOfImagePacksDoNotDependOnTheBase(t *testing.T) {
 	_, c, _ := h.app()
 	w := h.shelf()
 	defer w.close()
-	newer := imagetest.Must(w.s.PutBase(t.Context(), store.Base{Name: "test:2", Kernel: w.image("kernel", "k2"), Rootfs: w.image("rootfs", "r2")}, h.owner))
+	newer := imagetest.Must(w.s.PutBase(t.Context(), rootnode.Base{Name: "test:2", Kernel: w.image("kernel", "k2"), Rootfs: w.image("rootfs", "r2")}, h.owner))
 	for _, tc := range []struct {
 		from, to string
 		base     cid.Cid
 		want     int
 	}{{"node", "node", newer, packs.SameFiles}, {"", "", newer, packs.OtherFiles}, {"", "node", w.base, packs.OtherFiles}, {"node", "", w.base, packs.OtherFiles}} {
-		present := w.pack("one", "a", func(r *store.Root) { r.Run.Image = tc.from })
-		next := cid.MustParse(w.pack("one", "a", func(r *store.Root) { r.Run.Image, r.Base = tc.to, tc.base }))
+		present := w.pack("one", "a", func(r *rootnode.Root) { r.Run.Image = tc.from })
+		next := cid.MustParse(w.pack("one", "a", func(r *rootnode.Root) { r.Run.Image, r.Base = tc.to, tc.base }))
 		if got, err := packs.Compare(t.Context(), c, w.s, present, next, imagetest.Must(w.s.Pack(t.Context(), next))); err != nil || got != tc.want {
 			t.Errorf("%+v: %d, %v", tc, got, err)
 		}

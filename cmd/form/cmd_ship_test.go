@@ -28,6 +28,7 @@ import (
 	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/store"
+	"github.com/formthefog/formation/store/rootnode"
 )
 
 // form waits while a node that should have the pack lacks it, and then reports the last reply.
@@ -168,21 +169,21 @@ func putPack(t *testing.T, dir string, key ed25519.PrivateKey) cid.Cid {
 	s, err := store.Open(store.Config{Dir: dir})
 	must(t, err)
 	defer s.Close()
-	image := func(kind, format string) store.Entry {
+	image := func(kind, format string) rootnode.Entry {
 		path := filepath.Join(t.TempDir(), kind)
 		must(t, os.WriteFile(path, bytes.Repeat([]byte(kind), 1000), 0o600))
 		e, err := s.AddImage(context.Background(), path, kind, format)
 		must(t, err)
 		return e
 	}
-	base, err := s.PutBase(context.Background(), store.Base{
+	base, err := s.PutBase(context.Background(), rootnode.Base{
 		Name: "test:1", Kernel: image("kernel", "vmlinuz"), Initrd: image("initrd", "cpio"),
 		Modules: image("modules", "squashfs"), Rootfs: image("rootfs", "squashfs"),
 	}, key)
 	must(t, err)
-	id, err := s.PutPack(context.Background(), store.Root{
-		Name: "web", Base: base, Layers: []store.Entry{image("layer", "squashfs")},
-		Run: store.RunConfig{VCPU: 1, MemoryBytes: 256 << 20, DiskBytes: 1 << 30, Entrypoint: []string{"/bin/true"}},
+	id, err := s.PutPack(context.Background(), rootnode.Root{
+		Name: "web", Base: base, Layers: []rootnode.Entry{image("layer", "squashfs")},
+		Run: rootnode.RunConfig{VCPU: 1, MemoryBytes: 256 << 20, DiskBytes: 1 << 30, Entrypoint: []string{"/bin/true"}},
 	}, key)
 	must(t, err)
 	return id

@@ -13,6 +13,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/protocol/api"
 	"github.com/formthefog/formation/internal/testing/imagetest"
 	"github.com/formthefog/formation/store"
+	"github.com/formthefog/formation/store/rootnode"
 )
 
 // pushDatabases publishes acme/db:17 and acme/db:18, which has moved its volume to the parent folder as PostgreSQL has.
@@ -27,7 +28,7 @@ func pushDatabases(t *testing.T) {
 	}
 }
 
-func (h *home) readRunConfig(pack string) (cfg store.RunConfig) {
+func (h *home) readRunConfig(pack string) (cfg rootnode.RunConfig) {
 	_, c, _ := h.app()
 	must(h.t, c.WithStore(h.t.Context(), func(s *store.Store) error {
 		cfg = imagetest.Must(c.ReadPackRoot(h.t.Context(), s, pack)).Run

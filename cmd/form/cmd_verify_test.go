@@ -15,8 +15,8 @@ import (
 	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/fogvm/confidential/chainfile"
-	"github.com/formthefog/formation/store"
 	"github.com/formthefog/formation/store/formfile"
+	"github.com/formthefog/formation/store/rootnode"
 )
 
 // verifiedHome has the instance web, which the daemon's node runs, and the files web.car and other.car.
@@ -24,7 +24,7 @@ func verifiedHome(t *testing.T) (h *home, id, pack string) {
 	h = newHome(t)
 	t.Chdir(h.dir)
 	shelf := h.shelf()
-	pack = shelf.pack("the layer of web", "a", func(r *store.Root) { r.Description = "only in the root" })
+	pack = shelf.pack("the layer of web", "a", func(r *rootnode.Root) { r.Description = "only in the root" })
 	other := shelf.pack("another layer", "b", nil)
 	shelf.close()
 	id = h.addInstance(appspec.Spec{Policy: appspec.Policy{Name: "web", Replicas: 1}})

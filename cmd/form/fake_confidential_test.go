@@ -28,7 +28,6 @@ import (
 	"github.com/formthefog/formation/fogvm/guestwire/ownerstream"
 	"github.com/formthefog/formation/internal/codes"
 	"github.com/formthefog/formation/p2p"
-	"github.com/formthefog/formation/store"
 	"github.com/formthefog/formation/store/rootnode"
 	settings "github.com/formthefog/formation/store/run"
 )
@@ -122,7 +121,7 @@ func newTEEHome(t *testing.T) *teeHome {
 func (h *teeHome) putPack(confidential string) string {
 	w := h.shelf()
 	defer w.close()
-	image := func(kind, format string) store.Entry {
+	image := func(kind, format string) rootnode.Entry {
 		e := w.image(kind, fmt.Sprintf("%4096s", kind))
 		e.Format = format
 		if confidential != "" && format == "squashfs" {
@@ -130,7 +129,7 @@ func (h *teeHome) putPack(confidential string) string {
 		}
 		return e
 	}
-	base := store.Base{Name: "test:1", Packages: []string{"linux-image-test 6.1 amd64"}, Kernel: image("kernel", "vmlinuz"), Initrd: image("initrd", "cpio"), Modules: image("modules", "squashfs"), Rootfs: image("rootfs", "squashfs")}
+	base := rootnode.Base{Name: "test:1", Packages: []string{"linux-image-test 6.1 amd64"}, Kernel: image("kernel", "vmlinuz"), Initrd: image("initrd", "cpio"), Modules: image("modules", "squashfs"), Rootfs: image("rootfs", "squashfs")}
 	if confidential != "" {
 		base.Firmware, base.Runtime = image("firmware", "raw"), &rootnode.Runtime{OpensVariables: true, CommandLine: "quiet", Agent: make([]byte, 32), Firmware: rootnode.FirmwareSummary{
 			Digest: make([]byte, 48), Sections: [][3]uint32{{0x80d000, 4096, 2}, {0x80e000, 4096, 3}, {0x810000, 4096, 0x10}}, Table: 0x810c00, Reset: 0x80b004,
@@ -138,7 +137,7 @@ func (h *teeHome) putPack(confidential string) string {
 	}
 	baseID, err := w.s.PutBase(h.t.Context(), base, h.owner)
 	must(h.t, err)
-	root := store.Root{Name: "db", Base: baseID, Layers: []store.Entry{image("layer", "squashfs")}, Run: store.RunConfig{VCPU: 1, MemoryBytes: 256 << 20, DiskBytes: 1 << 30, Entrypoint: []string{"/bin/true"}}}
+	root := rootnode.Root{Name: "db", Base: baseID, Layers: []rootnode.Entry{image("layer", "squashfs")}, Run: rootnode.RunConfig{VCPU: 1, MemoryBytes: 256 << 20, DiskBytes: 1 << 30, Entrypoint: []string{"/bin/true"}}}
 	root.Run.Confidential, root.Run.Volumes = confidential, []settings.Volume{{Path: "/data", Bytes: 1 << 30}}
 	id, err := w.s.PutPack(h.t.Context(), root, h.owner)
 	must(h.t, err)

@@ -32,7 +32,7 @@ import (
 	"github.com/formthefog/formation/fogvm/vmhost/vmspec"
 	"github.com/formthefog/formation/internal/codes"
 	"github.com/formthefog/formation/p2p"
-	"github.com/formthefog/formation/store"
+	"github.com/formthefog/formation/store/rootnode"
 	settings "github.com/formthefog/formation/store/run"
 )
 
@@ -95,7 +95,7 @@ func newDataHome(t *testing.T, shipFlags ...string) *dataHome {
 	})
 	must(h.t, d.SetNode(t.Context(), crdt.Node{Addrs: d.addrs}))
 	w := h.shelf()
-	h.pack = w.pack("one", "a", func(r *store.Root) { r.Run.Volumes = []settings.Volume{{Path: "/data", Bytes: 1 << 30}} })
+	h.pack = w.pack("one", "a", func(r *rootnode.Root) { r.Run.Volumes = []settings.Volume{{Path: "/data", Bytes: 1 << 30}} })
 	w.close()
 	h.succeeds(append([]string{"ship", h.pack}, shipFlags...)...)
 	return h

@@ -15,7 +15,7 @@ import (
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/internal/testing/imagetest"
 	"github.com/formthefog/formation/internal/testing/testtier"
-	"github.com/formthefog/formation/store"
+	"github.com/formthefog/formation/store/rootnode"
 )
 
 // newBuildingShipper is a shipper that can run build steps.
@@ -120,7 +120,7 @@ func TestDockerfileBuiltTwiceGivesOneCID(t *testing.T) {
 
 func TestImagesAreKeptFromOlderNodes(t *testing.T) {
 	var spec appspec.Spec
-	var root store.Root
+	var root rootnode.Root
 	for _, root.Run.Image = range []string{"node:22", ""} {
 		edit.SetSpecPack(&spec, cid.MustParse(somePack), &root)
 		if _, required := spec.Labels[nodelabel.Images]; required != (root.Run.Image != "") {

@@ -26,7 +26,7 @@ import (
 	"github.com/formthefog/formation/fogvm/guestwire/ownerstream"
 	"github.com/formthefog/formation/fogvm/vmhost"
 	"github.com/formthefog/formation/internal/testing/testwait"
-	"github.com/formthefog/formation/store"
+	"github.com/formthefog/formation/store/rootnode"
 	storerun "github.com/formthefog/formation/store/run"
 )
 
@@ -36,7 +36,7 @@ func TestAConfidentialReplicaIsTakenOverWhileItsOwnerIsAway(t *testing.T) {
 	world := custodytest.New(t, storerun.ConfidentialOn) // for the runtime of its base
 	must, network := world.Must, procs[0].describe().Network.NetworkID()
 	c := newClient(t, network)
-	image := func(kind string) store.Entry {
+	image := func(kind string) rootnode.Entry {
 		path := filepath.Join(t.TempDir(), kind)
 		must(os.WriteFile(path, bytes.Repeat([]byte(kind), 4096), 0o600))
 		e, err := c.store.AddImage(ctx, path, kind, "raw")
@@ -48,11 +48,11 @@ func TestAConfidentialReplicaIsTakenOverWhileItsOwnerIsAway(t *testing.T) {
 	}
 	_, model, err := world.Roots(world.Spec().Pack).Pack(world.Spec().Pack)
 	must(err)
-	base, err := c.store.PutBase(ctx, store.Base{
+	base, err := c.store.PutBase(ctx, rootnode.Base{
 		Name: "test:1", Kernel: image("kernel"), Initrd: image("initrd"), Firmware: image("firmware"), Modules: image("modules"), Rootfs: image("rootfs"), Runtime: model.Runtime,
 	}, c.owner)
 	must(err)
-	root := store.Root{Name: "db", Base: base, Layers: []store.Entry{image("layer")}}
+	root := rootnode.Root{Name: "db", Base: base, Layers: []rootnode.Entry{image("layer")}}
 	root.Run.Confidential, root.Run.Volumes = storerun.ConfidentialOn, []storerun.Volume{{Path: "/data", Bytes: 1 << 30}}
 	pack, err := c.store.PutPack(ctx, root, c.owner)
 	must(err)

@@ -30,6 +30,7 @@ import (
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/internal/testing/testwait"
 	"github.com/formthefog/formation/store"
+	"github.com/formthefog/formation/store/rootnode"
 )
 
 // pullFrom downloads a pack into an empty store, as a stranger does.
@@ -104,12 +105,12 @@ func TestAPrivatePackIsPublishedAndWithdrawn(t *testing.T) {
 
 func TestPackagesArePublishedOnlyOnRequest(t *testing.T) {
 	r := newDataRig(t)
-	install, file := make(store.Digest, 32), filepath.Join(t.TempDir(), "packages")
+	install, file := make(rootnode.Digest, 32), filepath.Join(t.TempDir(), "packages")
 	r.must(os.WriteFile(file, []byte(strings.Repeat("a package of 20 bytes", 100_000)), 0o600))
 	r.must(r.cfg.Store.Use(r.ctx, func(s *store.Store) error {
 		root, err := s.Pack(r.ctx, r.pack)
 		r.must(err)
-		root.Source = &store.SourceRecord{Digest: install, Installs: []store.Digest{install}}
+		root.Source = &rootnode.SourceRecord{Digest: install, Installs: []rootnode.Digest{install}}
 		r.pack, err = s.PutPack(r.ctx, *root, r.key)
 		r.must(err)
 		kept, err := s.AddImage(r.ctx, file, "packages", "raw")

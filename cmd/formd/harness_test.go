@@ -28,6 +28,7 @@ import (
 	"github.com/formthefog/formation/internal/testing/testwait"
 	"github.com/formthefog/formation/p2p"
 	"github.com/formthefog/formation/store"
+	"github.com/formthefog/formation/store/rootnode"
 	"github.com/formthefog/formation/wg/wgtest"
 )
 
@@ -318,7 +319,7 @@ func (c *client) get(p *proc, instance string, slot, port int) (string, error) {
 func (c *client) pack(salt string) cid.Cid {
 	c.t.Helper()
 	ctx := context.Background()
-	image := func(kind, format string) store.Entry {
+	image := func(kind, format string) rootnode.Entry {
 		path := filepath.Join(c.t.TempDir(), kind)
 		content := bytes.Repeat([]byte(kind+salt), 20_000)
 		if err := os.WriteFile(path, content, 0o600); err != nil {
@@ -330,16 +331,16 @@ func (c *client) pack(salt string) cid.Cid {
 		}
 		return e
 	}
-	base, err := c.store.PutBase(ctx, store.Base{
+	base, err := c.store.PutBase(ctx, rootnode.Base{
 		Name: "test:1", Kernel: image("kernel", "vmlinuz"), Initrd: image("initrd", "cpio"),
 		Modules: image("modules", "squashfs"), Rootfs: image("rootfs", "squashfs"),
 	}, c.owner)
 	if err != nil {
 		c.t.Fatal(err)
 	}
-	id, err := c.store.PutPack(ctx, store.Root{
-		Name: "web", Base: base, Layers: []store.Entry{image("layer", "squashfs")},
-		Run: store.RunConfig{VCPU: 1, MemoryBytes: 256 << 20, DiskBytes: 1 << 30, Entrypoint: []string{"/bin/true"}},
+	id, err := c.store.PutPack(ctx, rootnode.Root{
+		Name: "web", Base: base, Layers: []rootnode.Entry{image("layer", "squashfs")},
+		Run: rootnode.RunConfig{VCPU: 1, MemoryBytes: 256 << 20, DiskBytes: 1 << 30, Entrypoint: []string{"/bin/true"}},
 	}, c.owner)
 	if err != nil {
 		c.t.Fatal(err)

@@ -37,6 +37,7 @@ import (
 	"github.com/formthefog/formation/internal/testing/testtier"
 	"github.com/formthefog/formation/internal/testing/testwait"
 	"github.com/formthefog/formation/store"
+	"github.com/formthefog/formation/store/rootnode"
 )
 
 // domainRig is an ingress with fake VMs, Pebble, and a DNS server.
@@ -76,7 +77,7 @@ func shipSite(o *dataRig, name string, isPublic bool, rules ...domain.Rule) (id,
 	o.must(o.cfg.Store.Use(o.ctx, func(s *store.Store) error {
 		root, err := s.Pack(o.ctx, (&client{t: o.t, owner: o.key, store: s}).pack(""))
 		if err == nil {
-			root.Run.Expose = []store.Port{{Port: 80, Proto: "tcp", Public: isPublic}}
+			root.Run.Expose = []rootnode.Port{{Port: 80, Proto: "tcp", Public: isPublic}}
 			o.pack, err = s.PutPack(o.ctx, *root, o.key)
 		}
 		return err

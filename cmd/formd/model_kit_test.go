@@ -23,18 +23,19 @@ import (
 	"github.com/formthefog/formation/internal/testing/imagetest"
 	"github.com/formthefog/formation/store"
 	"github.com/formthefog/formation/store/formfile"
+	"github.com/formthefog/formation/store/rootnode"
 )
 
 // prepareDownloads returns a folder with what a new kit would download: a base, an image whose name is
 // in the file "image", and a git repository.
 func prepareDownloads(t *testing.T) string {
-	ctx, dir, must := t.Context(), t.TempDir(), imagetest.Must[store.Entry]
+	ctx, dir, must := t.Context(), t.TempDir(), imagetest.Must[rootnode.Entry]
 	registry := imagetest.NewRegistry()
 	defer registry.Close()
 	layer := imagetest.Must(imagetest.Layer(imagetest.Program("bin/app", "app"), imagetest.Program("bin/false", "false")))
 	name := imagetest.Must(registry.Push("app:1", imagetest.Must(imagetest.Image(v1.Config{Cmd: []string{"/bin/app"}}, layer))))
 	err := (&client.Store{Dir: filepath.Join(dir, "store")}).Use(ctx, func(s *store.Store) error {
-		base, err := s.PutBase(ctx, store.Base{
+		base, err := s.PutBase(ctx, rootnode.Base{
 			Packages: []string{"linux-image-test 0 amd64"},
 			Name:     formfile.DefaultFrom, Kernel: must(addImage(ctx, s, "kernel", "vmlinuz", "0")), Initrd: must(addImage(ctx, s, "initrd", "cpio", "i")),
 			Modules: must(addImage(ctx, s, "modules", "squashfs", "m")), Rootfs: must(addImage(ctx, s, "rootfs", "squashfs", "r")),
@@ -56,14 +57,14 @@ func prepareDownloads(t *testing.T) string {
 	return dir
 }
 
-func addImage(ctx context.Context, s *store.Store, kind, format, content string) (store.Entry, error) {
+func addImage(ctx context.Context, s *store.Store, kind, format, content string) (rootnode.Entry, error) {
 	dir, err := os.MkdirTemp("", "image-")
 	if err != nil {
-		return store.Entry{}, err
+		return rootnode.Entry{}, err
 	}
 	defer os.RemoveAll(dir)
 	if err := writeFiles(dir, map[string]string{kind: content}); err != nil {
-		return store.Entry{}, err
+		return rootnode.Entry{}, err
 	}
 	return s.AddImage(ctx, filepath.Join(dir, kind), kind, format)
 }

@@ -39,6 +39,7 @@ import (
 	"github.com/formthefog/formation/internal/testing/certtest"
 	"github.com/formthefog/formation/store"
 	"github.com/formthefog/formation/store/formfile"
+	"github.com/formthefog/formation/store/rootnode"
 	"github.com/formthefog/formation/store/run"
 )
 
@@ -89,8 +90,8 @@ func (f *form) shipProgram(program string, r ship.Request) error {
 		if err != nil {
 			return err
 		}
-		r.Draft.Root = &store.Root{Name: f.app, Base: base, Layers: []store.Entry{layer}, Run: store.RunConfig{
-			VCPU: 1, MemoryBytes: cmp.Or(f.memory, 256<<20), BorrowedBytes: f.borrowed, DiskBytes: 1 << 30, Entrypoint: []string{program}, Expose: []store.Port{{Port: 80, Proto: "tcp", Public: !f.isPrivate}},
+		r.Draft.Root = &rootnode.Root{Name: f.app, Base: base, Layers: []rootnode.Entry{layer}, Run: rootnode.RunConfig{
+			VCPU: 1, MemoryBytes: cmp.Or(f.memory, 256<<20), BorrowedBytes: f.borrowed, DiskBytes: 1 << 30, Entrypoint: []string{program}, Expose: []rootnode.Port{{Port: 80, Proto: "tcp", Public: !f.isPrivate}},
 			Settings: run.Settings{Volumes: volumes, Ephemeral: f.ephemeral, Jobs: []run.Job{f.job("file")}},
 		}}
 		done, err = ship.Run(f.ctx, f.client, r)
@@ -103,13 +104,13 @@ func (f *form) shipProgram(program string, r ship.Request) error {
 }
 
 // addLayer returns only the command's number, unless the pack needs real files.
-func (f *form) addLayer(s *store.Store) (store.Entry, error) {
+func (f *form) addLayer(s *store.Store) (rootnode.Entry, error) {
 	if !f.hasIndex {
 		return addImage(f.ctx, s, "layer", "squashfs", f.value())
 	}
 	image, err := os.CreateTemp("", "layer-")
 	if err != nil {
-		return store.Entry{}, err
+		return rootnode.Entry{}, err
 	}
 	files := fstest.MapFS{"version": {Data: []byte(f.value()), Mode: 0o644}, indexFile[1:]: {Data: []byte(f.value()), Mode: 0o644}}
 	err = squashfs.Write(image, 0, func(w io.Writer) error {
@@ -117,7 +118,7 @@ func (f *form) addLayer(s *store.Store) (store.Entry, error) {
 		return errors.Join(archive.AddFS(files), archive.Close())
 	})
 	if err := errors.Join(err, image.Close()); err != nil {
-		return store.Entry{}, err
+		return rootnode.Entry{}, err
 	}
 	return s.AddImage(f.ctx, image.Name(), "layer", "squashfs")
 }
@@ -466,12 +467,12 @@ func (s *swarm) checkNobodyReplaces(dead *node, id string) error {
 // upgrade first imports a base with other files and a newer kernel. Its provenance keeps new instances from using it.
 func (f *form) upgrade() error {
 	err := f.client.WithStore(f.ctx, func(s *store.Store) (err error) {
-		image := func(kind, format string) store.Entry {
+		image := func(kind, format string) rootnode.Entry {
 			e, failure := addImage(f.ctx, s, kind, format, f.value())
 			err = errors.Join(err, failure)
 			return e
 		}
-		id, failure := s.PutBase(f.ctx, store.Base{Name: "debian:13", Packages: []string{"linux-image-test " + f.value() + " amd64"}, Provenance: "a bookworm base",
+		id, failure := s.PutBase(f.ctx, rootnode.Base{Name: "debian:13", Packages: []string{"linux-image-test " + f.value() + " amd64"}, Provenance: "a bookworm base",
 			Kernel: image("kernel", "vmlinuz"), Initrd: image("initrd", "cpio"), Modules: image("modules", "squashfs"), Rootfs: image("rootfs", "squashfs")}, keyOf(laptop))
 		if err = errors.Join(err, failure); err != nil {
 			return err

@@ -21,6 +21,7 @@ import (
 	"github.com/formthefog/formation/fogvm/confidential/chainfile"
 	"github.com/formthefog/formation/internal/testing/testwait"
 	"github.com/formthefog/formation/store"
+	"github.com/formthefog/formation/store/rootnode"
 )
 
 func TestAnIngressServesAChainOnlyWhileItsOwnerWantsThat(t *testing.T) {
@@ -91,7 +92,7 @@ func (r *dataRig) exposePack() {
 	r.must(r.cfg.Store.Use(r.ctx, func(s *store.Store) error {
 		root, err := s.Pack(r.ctx, r.pack)
 		if err == nil {
-			root.Run.Expose = []store.Port{{Port: 8080, Proto: "tcp", Public: true}}
+			root.Run.Expose = []rootnode.Port{{Port: 8080, Proto: "tcp", Public: true}}
 			r.pack, err = s.PutPack(r.ctx, *root, r.key)
 		}
 		return err

@@ -35,6 +35,7 @@ import (
 	"github.com/formthefog/formation/internal/testing/testtier"
 	"github.com/formthefog/formation/internal/testing/testwait"
 	"github.com/formthefog/formation/store"
+	"github.com/formthefog/formation/store/rootnode"
 	storerun "github.com/formthefog/formation/store/run"
 )
 
@@ -342,7 +343,7 @@ func TestNoWayBackPublishesAPrivatePort(t *testing.T) {
 		r.must(r.cfg.Store.Use(r.ctx, func(s *store.Store) error {
 			root, err := s.Pack(r.ctx, r.pack)
 			r.must(err)
-			root.Run.Expose = []store.Port{{Port: 80, Proto: "tcp", Public: is}}
+			root.Run.Expose = []rootnode.Port{{Port: 80, Proto: "tcp", Public: is}}
 			r.pack, err = s.PutPack(r.ctx, *root, r.key)
 			return err
 		}))

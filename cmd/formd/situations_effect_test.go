@@ -34,6 +34,7 @@ import (
 	"github.com/formthefog/formation/internal/lists"
 	"github.com/formthefog/formation/store"
 	"github.com/formthefog/formation/store/formfile"
+	"github.com/formthefog/formation/store/rootnode"
 	"github.com/formthefog/formation/store/run"
 )
 
@@ -52,8 +53,8 @@ func (f *form) shipAndFinish(program string, memory uint64, r ship.Request) erro
 		if err != nil {
 			return err
 		}
-		r.Draft.Root = &store.Root{Name: f.app, Base: base, Layers: []store.Entry{layer}, Run: store.RunConfig{
-			VCPU: 1, MemoryBytes: memory, DiskBytes: 1 << 30, Entrypoint: []string{program}, Expose: []store.Port{{Port: 80, Proto: "tcp"}},
+		r.Draft.Root = &rootnode.Root{Name: f.app, Base: base, Layers: []rootnode.Entry{layer}, Run: rootnode.RunConfig{
+			VCPU: 1, MemoryBytes: memory, DiskBytes: 1 << 30, Entrypoint: []string{program}, Expose: []rootnode.Port{{Port: 80, Proto: "tcp"}},
 			Settings: run.Settings{Volumes: []run.Volume{{Path: "/data", Bytes: 1 << 30}}},
 		}}
 		done, err = ship.Run(ctx, f.client, r)

@@ -47,8 +47,8 @@ import (
 	"github.com/formthefog/formation/fogvm/build/buildplan"
 	"github.com/formthefog/formation/fogvm/build/lockfile"
 	"github.com/formthefog/formation/fogvm/build/squashfs"
-	"github.com/formthefog/formation/store"
 	"github.com/formthefog/formation/store/formfile"
+	"github.com/formthefog/formation/store/rootnode"
 )
 
 // MaxLayers limits the layers that a build adds. Further steps are merged into the last.
@@ -56,10 +56,10 @@ const MaxLayers = 16
 
 // Store is the part of *store.Store that the builder uses.
 type Store interface {
-	Base(ctx context.Context, c cid.Cid) (*store.Base, error)
-	Path(e store.Entry) (string, error)
-	AddImage(ctx context.Context, path, kind, format string) (store.Entry, error)
-	PutPack(ctx context.Context, r store.Root, key ed25519.PrivateKey) (cid.Cid, error)
+	Base(ctx context.Context, c cid.Cid) (*rootnode.Base, error)
+	Path(e rootnode.Entry) (string, error)
+	AddImage(ctx context.Context, path, kind, format string) (rootnode.Entry, error)
+	PutPack(ctx context.Context, r rootnode.Root, key ed25519.PrivateKey) (cid.Cid, error)
 }
 
 // Options configure a build.
@@ -80,7 +80,7 @@ type Options struct {
 
 	// Image lists the layers of a container image, topmost first; they must be complete in Store.
 	// If File.Image is set, the steps run on these layers instead of the base's files.
-	Image []store.Entry
+	Image []rootnode.Entry
 	// Secrets are the values that RUN --mount=type=secret asks for, by ID.
 	Secrets map[string][]byte
 
@@ -96,10 +96,10 @@ type Options struct {
 	Lock *lockfile.Lock
 	// Rebuild, if not nil, is a pack to build again. It supplies the author and the salts, so Key is
 	// not needed. No step has a network, and the pack is not stored.
-	Rebuild *store.Root
+	Rebuild *rootnode.Root
 	// Finish, if not nil, may change the root before it gets its CID. A confidential pack needs it, to
 	// get its base and its dm-verity roots.
-	Finish func(context.Context, *store.Root) error
+	Finish func(context.Context, *rootnode.Root) error
 
 	maxLayers int // MaxLayers, or fewer in tests
 }
@@ -107,10 +107,10 @@ type Options struct {
 // Result describes a finished build.
 type Result struct {
 	CID         cid.Cid
-	Root        store.Root    // as given to Store.PutPack
-	Layers      []store.Entry // topmost first, as in Root
-	Steps       int           // steps of the Formfile
-	CachedSteps int           // steps that came from the cache
+	Root        rootnode.Root    // as given to Store.PutPack
+	Layers      []rootnode.Entry // topmost first, as in Root
+	Steps       int              // steps of the Formfile
+	CachedSteps int              // steps that came from the cache
 	Duration    time.Duration
 	Warnings    []string // one line each, with a position if there is one
 
@@ -138,7 +138,7 @@ var ErrNoChanges = errors.New("nothing has changed in the VM")
 type CommitOptions struct {
 	Changes  Changes
 	Parent   cid.Cid
-	Root     store.Root // of Parent
+	Root     rootnode.Root // of Parent
 	Message  string
 	Store    Store
 	CacheDir string // as in Options
@@ -146,7 +146,7 @@ type CommitOptions struct {
 	Squash   squashfs.Writer // optional
 	// Finish, if not nil, is called once the changes are read. It may edit the new pack's settings,
 	// and reports whether it did.
-	Finish func(*store.RunConfig) (changed bool, err error)
+	Finish func(*rootnode.RunConfig) (changed bool, err error)
 }
 
 // ContextError is a problem with something that a Formfile or .formignore refers to: a source that

@@ -14,8 +14,8 @@ import (
 
 	"github.com/GehirnInc/crypt/sha512_crypt"
 
-	"github.com/formthefog/formation/store"
 	"github.com/formthefog/formation/store/formfile"
+	"github.com/formthefog/formation/store/rootnode"
 )
 
 func TestIgnore(t *testing.T) {
@@ -278,7 +278,7 @@ func TestCacheKeys(t *testing.T) {
 	if ref := s.cacheKey(base, "prev", bob(1, 1)); ref == s.cacheKey(base, "prev", bob(2, 1)) || ref == s.cacheKey(base, "prev", bob(1, 2)) {
 		t.Error("the cache key of COPY does not depend on the UID and GID of the home folders it may create")
 	}
-	layers := []store.Entry{{SHA256: []byte("x")}, {SHA256: []byte("y")}}
+	layers := []rootnode.Entry{{SHA256: []byte("x")}, {SHA256: []byte("y")}}
 	if mergeKey(base, layers, 2) == mergeKey(cidOf([]byte("other")), layers, 2) {
 		t.Error("the cache key of merged layers does not depend on the base")
 	}

@@ -8,7 +8,7 @@ import (
 
 	"golang.org/x/sync/errgroup"
 
-	"github.com/formthefog/formation/store"
+	"github.com/formthefog/formation/store/rootnode"
 )
 
 // random gives a different first layer each time, which the second layer copies.
@@ -17,7 +17,7 @@ const random = "NAME a\nNOCOPY\nRUN cat /proc/sys/kernel/random/uuid > /a\nRUN c
 // checkRandom checks that the second layer was built on the first.
 func (p *project) checkRandom(res *Result) {
 	p.t.Helper()
-	text := func(e store.Entry, name string) string {
+	text := func(e rootnode.Entry, name string) string {
 		b, err := os.ReadFile(filepath.Join(p.extract(e), name))
 		if err != nil {
 			p.t.Fatal(err)

@@ -14,7 +14,7 @@ import (
 
 	"github.com/formthefog/formation/fogvm/build/squashfs"
 	"github.com/formthefog/formation/fogvm/confidential/verity"
-	"github.com/formthefog/formation/store"
+	"github.com/formthefog/formation/store/rootnode"
 )
 
 // Commit creates a pack from a parent pack and the changes of a VM that runs it. changes is a tar
@@ -57,7 +57,7 @@ func Commit(ctx context.Context, o CommitOptions, changes io.Reader) (_ cid.Cid,
 		return cid.Undef, files, fmt.Errorf("store the layer: %w", err)
 	}
 	e.Files, e.Verity = sum.Sum(nil), verityRoot
-	root.Layers = append([]store.Entry{e}, o.Root.Layers...)
+	root.Layers = append([]rootnode.Entry{e}, o.Root.Layers...)
 	root.Parent, root.Message, root.Source = &o.Parent, o.Message, nil
 	id, err := o.Store.PutPack(ctx, root, o.Key)
 	if err != nil {

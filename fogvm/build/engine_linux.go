@@ -16,7 +16,7 @@ import (
 
 	"github.com/formthefog/formation/fogvm/build/lockfile"
 	"github.com/formthefog/formation/internal/jsonfile"
-	"github.com/formthefog/formation/store"
+	"github.com/formthefog/formation/store/rootnode"
 )
 
 // Execute runs the steps of opts.File and writes their layers to opts.Store. It needs no key. Callers can
@@ -101,9 +101,9 @@ type builder struct {
 	Options
 	*sources
 
-	stack  stack         // the base and the steps so far
-	layers []store.Entry // of stack.Lowers, topmost first
-	digest string        // of the base's root file system, in hex
+	stack  stack            // the base and the steps so far
+	layers []rootnode.Entry // of stack.Lowers, topmost first
+	digest string           // of the base's root file system, in hex
 	base   baseInfo
 	users  accounts // the accounts that the guest will create
 
@@ -130,7 +130,7 @@ type baseInfo struct {
 }
 
 // openBase mounts or unpacks the base's file system, and reads its accounts.
-func (b *builder) openBase(ctx context.Context, base *store.Base) error {
+func (b *builder) openBase(ctx context.Context, base *rootnode.Base) error {
 	if b.File.Image != "" {
 		return b.openImage(ctx)
 	}

@@ -9,6 +9,7 @@ import (
 	"testing"
 
 	"github.com/formthefog/formation/store"
+	"github.com/formthefog/formation/store/rootnode"
 )
 
 // otherTool stands in for another version of squashfs-tools and libzstd: it
@@ -47,7 +48,7 @@ func TestOtherCompressor(t *testing.T) {
 		t.Error("SameFiles is true although a file changed")
 	}
 	there := layersOfOther(t)
-	if slices.EqualFunc(here.Layers, there, func(a, b store.Entry) bool { return a.Root == b.Root }) {
+	if slices.EqualFunc(here.Layers, there, func(a, b rootnode.Entry) bool { return a.Root == b.Root }) {
 		t.Fatal("the other mksquashfs produced the same bytes, so this test proves nothing")
 	}
 	if !store.SameFiles(here.Layers, there) {
@@ -56,7 +57,7 @@ func TestOtherCompressor(t *testing.T) {
 }
 
 // layersOfOther is what TestOtherCompressor builds with another mksquashfs.
-func layersOfOther(t *testing.T) (layers []store.Entry) {
+func layersOfOther(t *testing.T) (layers []rootnode.Entry) {
 	t.Helper()
 	if os.Geteuid() != 0 {
 		t.Skip("SKIP: replacing mksquashfs needs root")

@@ -5,8 +5,8 @@ import (
 	"testing"
 
 	"github.com/formthefog/formation/internal/testing/runtest"
-	"github.com/formthefog/formation/store"
 	"github.com/formthefog/formation/store/formfile"
+	"github.com/formthefog/formation/store/rootnode"
 )
 
 // Two Formfiles that together use the whole language.
@@ -56,8 +56,8 @@ HEALTHCHECK CMD true
 // A new field of either type must be copied, or listed here with the reason why not.
 func TestFormfileArrivesInThePack(t *testing.T) {
 	var files []formfile.File
-	var packs []store.RunConfig
-	convert := func(f formfile.File) store.RunConfig {
+	var packs []rootnode.RunConfig
+	convert := func(f formfile.File) rootnode.RunConfig {
 		b := &builder{Options: Options{File: &f, Key: ed25519.NewKeyFromSeed(make([]byte, ed25519.SeedSize))}, users: assignUIDs(f.Users, accounts{})}
 		c, err := b.runConfig(&Built{Init: b.File.Init, UIDs: b.listUIDs()})
 		if err != nil {

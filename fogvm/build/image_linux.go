@@ -14,8 +14,8 @@ import (
 	"time"
 
 	"github.com/formthefog/formation/fogvm/build/buildplan"
-	"github.com/formthefog/formation/store"
 	"github.com/formthefog/formation/store/formfile"
+	"github.com/formthefog/formation/store/rootnode"
 )
 
 // BuildImage executes a compiled Dockerfile, and writes its layers to opts.Store. The result
@@ -284,7 +284,7 @@ func (b *imageBuilder) storeLayer(ctx context.Context, step *cachedStep, parent 
 }
 
 // collectLayers lists the layers of the result. If there are too many, it merges the last steps.
-func (b *imageBuilder) collectLayers(ctx context.Context) ([]store.Entry, error) {
+func (b *imageBuilder) collectLayers(ctx context.Context) ([]rootnode.Entry, error) {
 	whole, most := b.treeOf(b.Plan), cmp.Or(b.maxLayers, maxDockerfileLayers)
 	if layers := whole.layers(); len(layers) <= most {
 		return layers, nil

@@ -27,7 +27,7 @@ import (
 	"github.com/formthefog/formation/fogvm/build/dockerfile"
 	"github.com/formthefog/formation/fogvm/build/image"
 	"github.com/formthefog/formation/internal/testing/testtier"
-	"github.com/formthefog/formation/store"
+	"github.com/formthefog/formation/store/rootnode"
 )
 
 // buildImage builds a Dockerfile. The image "tiny" is the tiny base, any other is opts.Image.
@@ -37,7 +37,7 @@ func (p *project) buildImage(text string) (*Result, error) {
 		Arch: runtime.GOARCH,
 		Pull: func(_ context.Context, ref string) (*image.Image, error) {
 			if ref == "tiny:latest" {
-				return &image.Image{Layers: []store.Entry{p.store.base.Rootfs}}, nil
+				return &image.Image{Layers: []rootnode.Entry{p.store.base.Rootfs}}, nil
 			}
 			return &image.Image{Layers: p.opts.Image}, nil
 		},

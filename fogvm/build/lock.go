@@ -6,14 +6,14 @@ import (
 
 	"github.com/formthefog/formation/fogvm/build/lockfile"
 	"github.com/formthefog/formation/internal/lists"
-	"github.com/formthefog/formation/store"
 	"github.com/formthefog/formation/store/formfile"
+	"github.com/formthefog/formation/store/rootnode"
 )
 
 // PackageStore keeps the packages of INSTALL steps; *store.Store implements it.
 type PackageStore interface {
-	KeepPackages(install store.Digest, e store.Entry) error
-	KeptPackages(install store.Digest) (store.Entry, error)
+	KeepPackages(install rootnode.Digest, e rootnode.Entry) error
+	KeptPackages(install rootnode.Digest) (rootnode.Entry, error)
 }
 
 // LockError means that an INSTALL cannot get the packages of the lock.

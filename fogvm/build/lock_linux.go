@@ -13,6 +13,7 @@ import (
 	"github.com/formthefog/formation/fogvm/build/lockfile"
 	"github.com/formthefog/formation/store"
 	"github.com/formthefog/formation/store/formfile"
+	"github.com/formthefog/formation/store/rootnode"
 )
 
 // locks reports whether the build locks the packages of a step.
@@ -21,7 +22,7 @@ func (b *builder) locks(s *plannedStep) bool {
 }
 
 // imageFiles identifies the files of an image in a lock.
-func imageFiles(layers []store.Entry) string {
+func imageFiles(layers []rootnode.Entry) string {
 	k := newSourceHash()
 	for _, e := range layers {
 		k.add(cmp.Or(string(e.Files), string(e.SHA256)))
@@ -84,7 +85,7 @@ func (b *builder) runInstall(ctx context.Context, s *plannedStep, info StepInfo)
 }
 
 // tryInstall runs apt on the kept packages or, if kept is nil, on the archive. It sets s.installed.
-func (b *builder) tryInstall(ctx context.Context, s *plannedStep, info StepInfo, kept *store.Entry) (dir string, rep lockReply, err error) {
+func (b *builder) tryInstall(ctx context.Context, s *plannedStep, info StepInfo, kept *rootnode.Entry) (dir string, rep lockReply, err error) {
 	if dir, err = b.ws.stepDir(); err != nil {
 		return "", rep, err
 	}
@@ -184,11 +185,11 @@ func (b *builder) hashSource(s *plannedStep) {
 
 // finishSource returns the pack's record of its source, and the lock. Both are nil unless all
 // packages are known.
-func (b *builder) finishSource() (*store.SourceRecord, *lockfile.Lock) {
+func (b *builder) finishSource() (*rootnode.SourceRecord, *lockfile.Lock) {
 	if b.Packages == nil || b.unlocked {
 		return nil, nil
 	}
-	source := &store.SourceRecord{}
+	source := &rootnode.SourceRecord{}
 	for _, in := range b.installs {
 		source.Installs = append(source.Installs, in.Digest())
 		b.source.add(string(in.Digest()))

@@ -12,14 +12,15 @@ import (
 	"github.com/klauspost/compress/zstd"
 
 	"github.com/formthefog/formation/store"
+	"github.com/formthefog/formation/store/rootnode"
 )
 
 // noPackages is a PackageStore for builds that run no INSTALL.
 type noPackages struct{}
 
-func (noPackages) KeepPackages(store.Digest, store.Entry) error { return errors.ErrUnsupported }
-func (noPackages) KeptPackages(store.Digest) (store.Entry, error) {
-	return store.Entry{}, store.ErrNotFound
+func (noPackages) KeepPackages(rootnode.Digest, rootnode.Entry) error { return errors.ErrUnsupported }
+func (noPackages) KeptPackages(rootnode.Digest) (rootnode.Entry, error) {
+	return rootnode.Entry{}, store.ErrNotFound
 }
 
 // Running the step again would bring newer packages, and so replace the disks of an unchanged app.

@@ -18,8 +18,8 @@ import (
 	"github.com/ipfs/go-cid"
 
 	"github.com/formthefog/formation/fogvm/build/lockfile"
-	"github.com/formthefog/formation/store"
 	"github.com/formthefog/formation/store/formfile"
+	"github.com/formthefog/formation/store/rootnode"
 )
 
 // cacheVersion changes whenever the same step may give another layer.
@@ -193,7 +193,7 @@ func resultKey(key, digest string) string { return newKey("result", key, digest)
 
 // mergeKey identifies the merge of the first n layers. It covers all layers and the base, because a
 // layer omits entries that are unchanged from those below.
-func mergeKey(base cid.Cid, layers []store.Entry, n int) string {
+func mergeKey(base cid.Cid, layers []rootnode.Entry, n int) string {
 	k := newKey("merge", base.String(), strconv.Itoa(n))
 	for _, e := range layers {
 		k.add(string(e.SHA256))

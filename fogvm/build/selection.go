@@ -14,8 +14,8 @@ import (
 	"syscall"
 
 	"github.com/formthefog/formation/fogvm/build/buildplan"
-	"github.com/formthefog/formation/store"
 	"github.com/formthefog/formation/store/formfile"
+	"github.com/formthefog/formation/store/rootnode"
 )
 
 // A Selection is the part of a context that a build reads. A folder with only these files builds the
@@ -32,7 +32,7 @@ type SelectedFile struct {
 	Mode   fs.FileMode
 	Link   string // of a symlink; of a file, the earlier path that it is a hard link to
 	Size   int64
-	SHA256 store.Digest // of a file
+	SHA256 rootnode.Digest // of a file
 }
 
 // Select returns what the Formfile of opts reads. A mistake in its sources is a *ContextError.

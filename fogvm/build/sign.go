@@ -11,18 +11,19 @@ import (
 	"github.com/formthefog/formation/fogvm/build/lockfile"
 	"github.com/formthefog/formation/store"
 	"github.com/formthefog/formation/store/formfile"
+	"github.com/formthefog/formation/store/rootnode"
 )
 
 // Built is what the steps of a Formfile leave behind. It is all that Sign takes from the machine that
 // ran them. The fields that Result also has mean the same, but without the layers of Options.Image.
 type Built struct {
-	Layers             []store.Entry
+	Layers             []rootnode.Entry
 	LayerSteps         []string
 	Steps, CachedSteps int
 	Duration           time.Duration
 	Warnings           []string
 	Lock               *lockfile.Lock
-	Source             *store.SourceRecord
+	Source             *rootnode.SourceRecord
 	UIDs               map[string]int // of the Formfile's users
 	Init               string         // the Formfile's, unless that is systemd by default and the files lack it
 }
@@ -62,7 +63,7 @@ func Sign(ctx context.Context, opts Options, built *Built) (*Result, error) {
 	}
 	res := &Result{Steps: built.Steps, CachedSteps: built.CachedSteps, Duration: built.Duration, Lock: built.Lock}
 	res.LayerSteps = slices.Concat(built.LayerSteps, make([]string, len(opts.Image)))
-	res.Root = store.Root{
+	res.Root = rootnode.Root{
 		Name: opts.File.Name, Description: opts.File.Description, Base: opts.Base, Arch: base.PackArch(),
 		Layers: slices.Concat(built.Layers, opts.Image), Run: run, Source: built.Source,
 	}
@@ -90,28 +91,28 @@ func Sign(ctx context.Context, opts Options, built *Built) (*Result, error) {
 
 // runConfig returns the Formfile's part of the root. It contains no host details and no times, so
 // the same Formfile gives the same bytes.
-func (o Options) runConfig(built *Built) (store.RunConfig, error) {
+func (o Options) runConfig(built *Built) (rootnode.RunConfig, error) {
 	f := o.File
-	run := store.RunConfig{
+	run := rootnode.RunConfig{
 		VCPU: f.VCPU, MemoryBytes: f.MemoryBytes, DiskBytes: f.DiskBytes,
 		Workdir: f.Workdir, Entrypoint: f.Entrypoint,
 		Restart: f.Restart, Init: built.Init, Partition: f.Partition, Replicas: f.Replicas,
 		Settings: f.Settings,
 	}
 	for _, v := range f.Env {
-		run.Env = append(run.Env, store.EnvVar{Scope: v.Scope, Key: v.Key, Value: v.Value})
+		run.Env = append(run.Env, rootnode.EnvVar{Scope: v.Scope, Key: v.Key, Value: v.Value})
 	}
 	for _, l := range f.Labels {
-		run.Labels = append(run.Labels, store.EnvVar{Key: l.Key, Value: l.Value})
+		run.Labels = append(run.Labels, rootnode.EnvVar{Key: l.Key, Value: l.Value})
 	}
 	for _, p := range f.Expose {
-		run.Expose = append(run.Expose, store.Port{Port: p.Port, Proto: p.Proto, Public: p.Public, Sticky: p.Sticky})
+		run.Expose = append(run.Expose, rootnode.Port{Port: p.Port, Proto: p.Proto, Public: p.Public, Sticky: p.Sticky})
 	}
 	for _, g := range f.GPUs {
-		run.GPU = append(run.GPU, store.GPU{Model: g.Model, Count: g.Count})
+		run.GPU = append(run.GPU, rootnode.GPU{Model: g.Model, Count: g.Count})
 	}
 	if h := f.Health; h != nil {
-		run.Health = &store.Health{
+		run.Health = &rootnode.Health{
 			Kind: h.Kind, Command: h.Command, Port: h.Port, Path: h.Path, Host: h.Host,
 			Interval: h.Interval.Milliseconds(), Timeout: h.Timeout.Milliseconds(), Retries: h.Retries,
 		}
@@ -119,14 +120,14 @@ func (o Options) runConfig(built *Built) (store.RunConfig, error) {
 	for _, u := range f.Users {
 		su, err := o.packUser(u, built.UIDs[u.Username])
 		if err != nil {
-			return store.RunConfig{}, err
+			return rootnode.RunConfig{}, err
 		}
 		run.Users = append(run.Users, su)
 	}
 	return run, nil
 }
 
-func (o Options) packUser(u formfile.User, uid int) (store.User, error) {
+func (o Options) packUser(u formfile.User, uid int) (rootnode.User, error) {
 	hash := string(u.PasswordHash)
 	if u.Password != "" {
 		var err error
@@ -136,10 +137,10 @@ func (o Options) packUser(u formfile.User, uid int) (store.User, error) {
 			hash, err = hashPassword(o.Key, o.File.Name, u)
 		}
 		if err != nil {
-			return store.User{}, err
+			return rootnode.User{}, err
 		}
 	}
-	return store.User{
+	return rootnode.User{
 		Name: u.Username, UID: uid, PasswordHash: hash, SSHAuthorizedKeys: u.SSHKeys, Groups: u.Groups, Shell: u.Shell,
 		Sudo: u.Sudo, LockPassword: u.LockPassword, SSHPasswordAuth: u.SSHPwauth, DisableRoot: u.DisableRoot, ExpirePassword: u.ExpirePasswd,
 	}, nil

@@ -9,15 +9,15 @@ import (
 	"slices"
 
 	"github.com/formthefog/formation/fogvm/build/buildplan"
-	"github.com/formthefog/formation/store"
 	"github.com/formthefog/formation/store/formfile"
+	"github.com/formthefog/formation/store/rootnode"
 )
 
 // A tree is a file system that steps read: either diffs on an image's layers, or a folder.
 type tree struct {
-	id     string        // identifies its content
-	images []store.Entry // topmost first
-	steps  []*cachedStep // topmost first
+	id     string           // identifies its content
+	images []rootnode.Entry // topmost first
+	steps  []*cachedStep    // topmost first
 
 	// fill writes the folder. It is called when a step that reads the tree is not cached.
 	fill func(ctx context.Context, dir string) error
@@ -27,7 +27,7 @@ type tree struct {
 	content      []byte // of a part of the context: a digest that ignores the umask of the checkout
 }
 
-func imageTree(layers []store.Entry) *tree {
+func imageTree(layers []rootnode.Entry) *tree {
 	k := newKey("image")
 	for _, e := range layers {
 		k.add(string(e.SHA256))
@@ -35,8 +35,8 @@ func imageTree(layers []store.Entry) *tree {
 	return &tree{id: k.hexSum(), images: layers}
 }
 
-func (t *tree) layers() []store.Entry {
-	var out []store.Entry
+func (t *tree) layers() []rootnode.Entry {
+	var out []rootnode.Entry
 	for _, step := range t.steps {
 		if step.Entry != nil {
 			out = append(out, *step.Entry)
@@ -174,7 +174,7 @@ func (s *sources) openTree(ctx context.Context, t *tree) (st stack, err error) {
 }
 
 // openLayer returns a layer's squashfs file, or an unpacked folder if the host cannot mount it.
-func (s *sources) openLayer(ctx context.Context, e store.Entry) (string, error) {
+func (s *sources) openLayer(ctx context.Context, e rootnode.Entry) (string, error) {
 	file, err := s.store.Path(e)
 	if err != nil {
 		return "", err
@@ -200,7 +200,7 @@ func (s *sources) openLayer(ctx context.Context, e store.Entry) (string, error) 
 }
 
 // unpackLayer keeps the files of a layer in the cache, as if a step had made them.
-func (s *sources) unpackLayer(ctx context.Context, e store.Entry, file string) (string, error) {
+func (s *sources) unpackLayer(ctx context.Context, e rootnode.Entry, file string) (string, error) {
 	boot, err := bootID() // in the key, because nothing here is synced to disk
 	if err != nil {
 		return "", err

@@ -22,6 +22,7 @@ import (
 
 	"github.com/formthefog/formation/store"
 	"github.com/formthefog/formation/store/formfile"
+	"github.com/formthefog/formation/store/rootnode"
 )
 
 // TestMain lets the test binary be its own sandbox, as every user of Build must.
@@ -44,9 +45,9 @@ func TestMain(m *testing.M) {
 // fakeStore keeps images as files and packs in memory, named by content as in the real store.
 type fakeStore struct {
 	dir   string
-	base  store.Base
+	base  rootnode.Base
 	mu    sync.Mutex
-	packs map[cid.Cid]store.Root
+	packs map[cid.Cid]rootnode.Root
 	adds  int
 }
 
@@ -60,49 +61,49 @@ func cidOf(b []byte) cid.Cid {
 
 func newFakeStore(t *testing.T, rootfs string) *fakeStore {
 	t.Helper()
-	s := &fakeStore{dir: t.TempDir(), packs: map[cid.Cid]store.Root{}}
+	s := &fakeStore{dir: t.TempDir(), packs: map[cid.Cid]rootnode.Root{}}
 	e := s.entry(t, rootfs)
-	s.base = store.Base{Name: "tiny", Rootfs: e}
+	s.base = rootnode.Base{Name: "tiny", Rootfs: e}
 	if err := os.Link(rootfs, s.file(e)); err != nil {
 		t.Fatal(err)
 	}
 	return s
 }
 
-func (s *fakeStore) entry(t *testing.T, file string) store.Entry {
+func (s *fakeStore) entry(t *testing.T, file string) rootnode.Entry {
 	b, err := os.ReadFile(file)
 	if err != nil {
 		t.Fatal(err)
 	}
 	sum := sha256.Sum256(b)
-	return store.Entry{Kind: "rootfs", Root: cidOf(b), Size: int64(len(b)), SHA256: sum[:], Format: "squashfs"}
+	return rootnode.Entry{Kind: "rootfs", Root: cidOf(b), Size: int64(len(b)), SHA256: sum[:], Format: "squashfs"}
 }
 
-func (s *fakeStore) file(e store.Entry) string { return filepath.Join(s.dir, e.Root.String()) }
+func (s *fakeStore) file(e rootnode.Entry) string { return filepath.Join(s.dir, e.Root.String()) }
 
-func (s *fakeStore) Base(context.Context, cid.Cid) (*store.Base, error) { return &s.base, nil }
+func (s *fakeStore) Base(context.Context, cid.Cid) (*rootnode.Base, error) { return &s.base, nil }
 
-func (s *fakeStore) Path(e store.Entry) (string, error) {
+func (s *fakeStore) Path(e rootnode.Entry) (string, error) {
 	if _, err := os.Stat(s.file(e)); err != nil {
 		return "", store.ErrNotFound
 	}
 	return s.file(e), nil
 }
 
-func (s *fakeStore) AddImage(_ context.Context, path, kind, format string) (store.Entry, error) {
+func (s *fakeStore) AddImage(_ context.Context, path, kind, format string) (rootnode.Entry, error) {
 	b, err := os.ReadFile(path)
 	if err != nil {
-		return store.Entry{}, err
+		return rootnode.Entry{}, err
 	}
 	sum := sha256.Sum256(b)
-	e := store.Entry{Kind: kind, Root: cidOf(b), Size: int64(len(b)), SHA256: sum[:], Format: format}
+	e := rootnode.Entry{Kind: kind, Root: cidOf(b), Size: int64(len(b)), SHA256: sum[:], Format: format}
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.adds++
 	return e, os.Rename(path, s.file(e))
 }
 
-func (s *fakeStore) PutPack(_ context.Context, r store.Root, _ ed25519.PrivateKey) (cid.Cid, error) {
+func (s *fakeStore) PutPack(_ context.Context, r rootnode.Root, _ ed25519.PrivateKey) (cid.Cid, error) {
 	b, err := json.Marshal(r)
 	if err != nil {
 		return cid.Undef, err
@@ -370,7 +371,7 @@ func (p *project) mustBuild() *Result {
 
 // list shows a layer as text: type and mode, owner, time, name, and a mark for
 // opaque directories, sorted by name.
-func (p *project) list(e store.Entry) string {
+func (p *project) list(e rootnode.Entry) string {
 	p.t.Helper()
 	dir := p.extract(e)
 	var b strings.Builder
@@ -387,7 +388,7 @@ func (p *project) list(e store.Entry) string {
 	return b.String()
 }
 
-func (p *project) extract(e store.Entry) string {
+func (p *project) extract(e rootnode.Entry) string {
 	p.t.Helper()
 	dir := filepath.Join(p.t.TempDir(), "x")
 	if out, err := exec.Command("unsquashfs", "-quiet", "-no-progress", "-dest", dir, p.store.file(e)).CombinedOutput(); err != nil {
@@ -430,7 +431,7 @@ func (r *recorder) StepDone(_ StepInfo, o StepOutcome) {
 	r.done = append(r.done, o)
 }
 
-func roots(es []store.Entry) []string {
+func roots(es []rootnode.Entry) []string {
 	var out []string
 	for _, e := range es {
 		out = append(out, e.Root.String())

@@ -14,8 +14,8 @@ import (
 
 	"github.com/GehirnInc/crypt/sha512_crypt"
 
-	"github.com/formthefog/formation/store"
 	"github.com/formthefog/formation/store/formfile"
+	"github.com/formthefog/formation/store/rootnode"
 )
 
 // firstUID is Debian's first UID for people.
@@ -163,7 +163,7 @@ func hashPassword(key ed25519.PrivateKey, pack string, u formfile.User) (string,
 
 // saltIn returns the salt of a user's password in a pack, or another if the pack has none. It
 // ignores the pack's number of rounds, which a stranger could make endless.
-func saltIn(pack *store.Root, name string) string {
+func saltIn(pack *rootnode.Root, name string) string {
 	for _, u := range pack.Run.Users {
 		if f := strings.Split(u.PasswordHash, "$"); u.Name == name && len(f) == 5 && f[3] != "" {
 			return f[3]

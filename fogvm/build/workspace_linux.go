@@ -18,7 +18,7 @@ import (
 
 	"github.com/formthefog/formation/fogvm/build/lockfile"
 	"github.com/formthefog/formation/internal/jsonfile"
-	"github.com/formthefog/formation/store"
+	"github.com/formthefog/formation/store/rootnode"
 )
 
 // A workspace is the cache directory and this build's temporary directory in
@@ -201,12 +201,12 @@ func (w *workspace) stepDir() (string, error) {
 // Instead, the first use after a reboot compares the diff with Digest. Damage from a crash is
 // therefore a cache miss and not a wrong layer.
 type cachedStep struct {
-	Entry   *store.Entry `json:"entry"`   // nil if nothing changed
-	Bytes   int64        `json:"bytes"`   // of the diff
-	Digest  string       `json:"digest"`  // of the diff, when it was packed
-	Started int64        `json:"started"` // packRequest.Started when it was packed
-	Boot    string       `json:"boot"`    // the boot that wrote or last checked it
-	Text    string       `json:"text"`    // for debugging
+	Entry   *rootnode.Entry `json:"entry"`   // nil if nothing changed
+	Bytes   int64           `json:"bytes"`   // of the diff
+	Digest  string          `json:"digest"`  // of the diff, when it was packed
+	Started int64           `json:"started"` // packRequest.Started when it was packed
+	Boot    string          `json:"boot"`    // the boot that wrote or last checked it
+	Text    string          `json:"text"`    // for debugging
 	// Warnings are repeated by each build that uses the step.
 	Warnings []string `json:"warnings,omitempty"`
 	// Borrowed is true if the Formfile's users were in the image, and so may own files.

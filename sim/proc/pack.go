@@ -12,6 +12,7 @@ import (
 
 	"github.com/formthefog/formation/sim/scenario"
 	"github.com/formthefog/formation/store"
+	"github.com/formthefog/formation/store/rootnode"
 	storerun "github.com/formthefog/formation/store/run"
 )
 
@@ -34,9 +35,9 @@ func addPack(ctx context.Context, dir, scratch, car string, p *scenario.Plan) (i
 		return pack.String(), s.Pin(ctx, pack)
 	}
 	key := newOwner(p.Seed, 0).key
-	root := store.Root{Name: "sim", Run: store.RunConfig{VCPU: 1, MemoryBytes: 256 << 20, DiskBytes: 1 << 30}}
+	root := rootnode.Root{Name: "sim", Run: rootnode.RunConfig{VCPU: 1, MemoryBytes: 256 << 20, DiskBytes: 1 << 30}}
 	if p.Workload.Site {
-		root.Run.Volumes, root.Run.Expose = []storerun.Volume{{Path: "/data", Bytes: 1 << 30}}, []store.Port{{Port: sitePort, Proto: "tcp", Public: true}}
+		root.Run.Volumes, root.Run.Expose = []storerun.Volume{{Path: "/data", Bytes: 1 << 30}}, []rootnode.Port{{Port: sitePort, Proto: "tcp", Public: true}}
 	}
 	if car == "" {
 		err = fillFakePack(ctx, s, &root, scratch, key)
@@ -55,8 +56,8 @@ func addPack(ctx context.Context, dir, scratch, car string, p *scenario.Plan) (i
 }
 
 // fillFakePack gives root a base and a layer of a few kilobytes. No driver opens their images.
-func fillFakePack(ctx context.Context, s *store.Store, root *store.Root, scratch string, key ed25519.PrivateKey) (err error) {
-	image := func(kind, format string) (e store.Entry, err error) {
+func fillFakePack(ctx context.Context, s *store.Store, root *rootnode.Root, scratch string, key ed25519.PrivateKey) (err error) {
+	image := func(kind, format string) (e rootnode.Entry, err error) {
 		path := filepath.Join(scratch, kind)
 		if err := os.WriteFile(path, bytes.Repeat([]byte(kind), 1000), 0o600); err != nil {
 			return e, err
@@ -71,8 +72,8 @@ func fillFakePack(ctx context.Context, s *store.Store, root *store.Root, scratch
 	if err := errors.Join(e1, e2, e3, e4, e5); err != nil {
 		return err
 	}
-	root.Layers, root.Run.Entrypoint = []store.Entry{layer}, []string{"/bin/true"}
-	root.Base, err = s.PutBase(ctx, store.Base{Name: "sim:1", Kernel: kernel, Initrd: initrd, Modules: modules, Rootfs: rootfs}, key)
+	root.Layers, root.Run.Entrypoint = []rootnode.Entry{layer}, []string{"/bin/true"}
+	root.Base, err = s.PutBase(ctx, rootnode.Base{Name: "sim:1", Kernel: kernel, Initrd: initrd, Modules: modules, Rootfs: rootfs}, key)
 	return err
 }
 

@@ -32,7 +32,7 @@ import (
 
 	"github.com/ipfs/go-cid"
 
-	"github.com/formthefog/formation/store"
+	"github.com/formthefog/formation/store/rootnode"
 )
 
 // Defaults of Options.
@@ -45,8 +45,8 @@ const (
 // Store is where a finished base goes. *store.Store satisfies it.
 type Store interface {
 	// AddImage chunks the file at path and takes ownership of it.
-	AddImage(ctx context.Context, path, kind, format string) (store.Entry, error)
-	PutBase(ctx context.Context, b store.Base, key ed25519.PrivateKey) (cid.Cid, error)
+	AddImage(ctx context.Context, path, kind, format string) (rootnode.Entry, error)
+	PutBase(ctx context.Context, b rootnode.Base, key ed25519.PrivateKey) (cid.Cid, error)
 }
 
 // Options configure a build. Only WorkDir is required, and for Build also Store and Key.
@@ -81,11 +81,11 @@ type Artefacts struct {
 	KernelVersion string   // "6.1.0-56-cloud-amd64"
 	Packages      []string // "name version architecture", sorted
 	Provenance    string
-	RootfsFiles   store.Digest // as store.Entry.Files
+	RootfsFiles   rootnode.Digest // as store.Entry.Files
 }
 
 // Build assembles a base and puts it into o.Store. The caller names it.
-func Build(ctx context.Context, o Options) (_ cid.Cid, _ *store.Base, err error) {
+func Build(ctx context.Context, o Options) (_ cid.Cid, _ *rootnode.Base, err error) {
 	if o.Store == nil || len(o.Key) != ed25519.PrivateKeySize {
 		return cid.Undef, nil, errors.New("base: a store and a signing key are needed")
 	}
@@ -114,13 +114,13 @@ func Assemble(ctx context.Context, o Options, dir string) (*Artefacts, error) {
 	return assembleArtefacts(ctx, o, dir)
 }
 
-func storeArtefacts(ctx context.Context, o Options, a *Artefacts) (cid.Cid, *store.Base, error) {
-	b := store.Base{
+func storeArtefacts(ctx context.Context, o Options, a *Artefacts) (cid.Cid, *rootnode.Base, error) {
+	b := rootnode.Base{
 		Name: o.Name, Arch: o.Arch,
 		KernelVersion: a.KernelVersion, Packages: a.Packages, Provenance: a.Provenance,
 	}
 	for _, part := range []struct {
-		entry              *store.Entry
+		entry              *rootnode.Entry
 		path, kind, format string
 	}{
 		{&b.Kernel, a.Kernel, "kernel", "vmlinuz"},
@@ -248,7 +248,7 @@ func (a *Artefacts) Save(dir string) error {
 
 // BuildFrom moves the artefacts that Assemble and Save wrote in dir into o.Store. It returns the
 // same results as Build.
-func BuildFrom(ctx context.Context, o Options, dir string) (cid.Cid, *store.Base, error) {
+func BuildFrom(ctx context.Context, o Options, dir string) (cid.Cid, *rootnode.Base, error) {
 	if o.Store == nil || len(o.Key) != ed25519.PrivateKeySize {
 		return cid.Undef, nil, errors.New("base: a store and a signing key are needed")
 	}

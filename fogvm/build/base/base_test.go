@@ -23,7 +23,7 @@ import (
 	"github.com/u-root/u-root/pkg/cpio"
 
 	"github.com/formthefog/formation/internal/testing/testtier"
-	"github.com/formthefog/formation/store"
+	"github.com/formthefog/formation/store/rootnode"
 )
 
 var epoch = time.Unix(1_783_764_997, 0).UTC()
@@ -286,24 +286,24 @@ func TestErrorsShowTheTail(t *testing.T) {
 // fakeStore names files by their hash and remembers what it was given.
 type fakeStore struct {
 	kinds []string
-	base  store.Base
+	base  rootnode.Base
 }
 
-func (f *fakeStore) AddImage(_ context.Context, path, kind, format string) (store.Entry, error) {
+func (f *fakeStore) AddImage(_ context.Context, path, kind, format string) (rootnode.Entry, error) {
 	data, err := os.ReadFile(path)
 	if err != nil {
-		return store.Entry{}, err
+		return rootnode.Entry{}, err
 	}
 	f.kinds = append(f.kinds, kind+" "+format)
 	hash := sha256.Sum256(data)
 	mh, err := multihash.Encode(hash[:], multihash.SHA2_256)
 	if err != nil {
-		return store.Entry{}, err
+		return rootnode.Entry{}, err
 	}
-	return store.Entry{Kind: kind, Root: cid.NewCidV1(cid.Raw, mh), Size: int64(len(data)), SHA256: hash[:], Format: format}, nil
+	return rootnode.Entry{Kind: kind, Root: cid.NewCidV1(cid.Raw, mh), Size: int64(len(data)), SHA256: hash[:], Format: format}, nil
 }
 
-func (f *fakeStore) PutBase(_ context.Context, b store.Base, _ ed25519.PrivateKey) (cid.Cid, error) {
+func (f *fakeStore) PutBase(_ context.Context, b rootnode.Base, _ ed25519.PrivateKey) (cid.Cid, error) {
 	f.base = b
 	return b.Rootfs.Root, nil
 }
@@ -312,7 +312,7 @@ func (f *fakeStore) PutBase(_ context.Context, b store.Base, _ ed25519.PrivateKe
 func TestTwoBuildsAreOne(t *testing.T) {
 	testtier.NeedAll(t) // it bootstraps twice from the network, and takes minutes
 	key := ed25519.NewKeyFromSeed(make([]byte, ed25519.SeedSize))
-	var bases [2]store.Base
+	var bases [2]rootnode.Base
 	for i := range bases {
 		work, into := t.TempDir(), &fakeStore{}
 		if _, _, err := Build(t.Context(), Options{WorkDir: work, Store: into, Key: key, Out: t.Output()}); err != nil {

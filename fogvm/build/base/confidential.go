@@ -19,7 +19,7 @@ import (
 
 	"github.com/formthefog/formation/fogvm/confidential/attest"
 	"github.com/formthefog/formation/fogvm/confidential/verity"
-	"github.com/formthefog/formation/store"
+	"github.com/formthefog/formation/store/rootnode"
 )
 
 // confidentialCommandLine is measured, so it depends on neither the host nor the pack.
@@ -50,13 +50,13 @@ type Confidential struct {
 
 // Source has the parent of a confidential base. *store.Store satisfies it.
 type Source interface {
-	Base(ctx context.Context, c cid.Cid) (*store.Base, error)
-	Path(e store.Entry) (string, error)
+	Base(ctx context.Context, c cid.Cid) (*rootnode.Base, error)
+	Path(e rootnode.Entry) (string, error)
 }
 
 // BuildConfidential derives a confidential base, and puts it into o.Store. The same parent, agent, key
 // and archive content give the same CID. o.Name is required; o.Suite, o.Arch and o.Epoch are ignored.
-func BuildConfidential(ctx context.Context, o Options, c Confidential) (_ cid.Cid, _ *store.Base, err error) {
+func BuildConfidential(ctx context.Context, o Options, c Confidential) (_ cid.Cid, _ *rootnode.Base, err error) {
 	if o.Store == nil || c.Source == nil || o.Name == "" || len(o.Key) != ed25519.PrivateKeySize {
 		return cid.Undef, nil, errors.New("base: a name, a store and a signing key are needed")
 	}
@@ -80,12 +80,12 @@ func BuildConfidential(ctx context.Context, o Options, c Confidential) (_ cid.Ci
 }
 
 // IsDerivedFrom reports whether b declares that it is the confidential sibling of parent.
-func IsDerivedFrom(b *store.Base, parent cid.Cid) bool {
+func IsDerivedFrom(b *rootnode.Base, parent cid.Cid) bool {
 	return ParentOf(b) == parent.String()
 }
 
 // ParentOf returns the CID that a confidential base declares as its parent's, or "".
-func ParentOf(b *store.Base) string {
+func ParentOf(b *rootnode.Base) string {
 	rest, isDerived := strings.CutPrefix(b.Provenance, derivedFrom)
 	if parent, _, ends := strings.Cut(rest, ";"); isDerived && ends && b.Runtime != nil {
 		return parent
@@ -95,7 +95,7 @@ func ParentOf(b *store.Base) string {
 
 // HasStockFirmware reports whether b declares Debian's firmware without the hardening. It catches a base from
 // an older build; only CheckRuntime catches one that lies.
-func HasStockFirmware(b *store.Base) bool {
+func HasStockFirmware(b *rootnode.Base) bool {
 	return strings.Contains(b.Provenance, "; "+firmwarePackage) && !strings.Contains(b.Provenance, hardenedTo)
 }
 
@@ -105,7 +105,7 @@ const (
 	hardenedTo  = " hardened to sha256 "
 )
 
-func deriveBase(ctx context.Context, o Options, c Confidential, work string) (*store.Base, error) {
+func deriveBase(ctx context.Context, o Options, c Confidential, work string) (*rootnode.Base, error) {
 	parent, err := c.Source.Base(ctx, c.Parent)
 	switch {
 	case err != nil:
@@ -134,10 +134,10 @@ func deriveBase(ctx context.Context, o Options, c Confidential, work string) (*s
 		return nil, err
 	}
 	sum := sha256.Sum256(agent)
-	b := &store.Base{
+	b := &rootnode.Base{
 		Name: o.Name, Arch: parent.Arch, Rootfs: parent.Rootfs, KernelVersion: p.KernelVersion, Provenance: derivedFrom + c.Parent.String(),
 		Packages: slices.DeleteFunc(slices.Clone(parent.Packages), func(line string) bool { return strings.HasPrefix(line, "linux-image-") }),
-		Runtime:  &store.Runtime{CommandLine: confidentialCommandLine, Firmware: p.Firmware, Agent: sum[:], OpensVariables: true},
+		Runtime:  &rootnode.Runtime{CommandLine: confidentialCommandLine, Firmware: p.Firmware, Agent: sum[:], OpensVariables: true},
 	}
 	for _, deb := range p.Packages {
 		b.Packages = append(b.Packages, deb.Title)
@@ -156,13 +156,13 @@ func deriveBase(ctx context.Context, o Options, c Confidential, work string) (*s
 }
 
 // storeImages stores copies of the parts. The initramfs is the agent's archive, then that of the modules.
-func (p *parts) storeImages(ctx context.Context, o Options, b *store.Base, agent []byte, work string) error {
+func (p *parts) storeImages(ctx context.Context, o Options, b *rootnode.Base, agent []byte, work string) error {
 	err := writeCPIO(filepath.Join(work, "initrd"), agentRecords(agent))
 	if err != nil {
 		return err
 	}
 	for _, image := range []struct {
-		entry              *store.Entry
+		entry              *rootnode.Entry
 		file, kind, format string
 	}{
 		{&b.Firmware, firmwareFile, "firmware", "raw"},
@@ -202,7 +202,7 @@ func isStaticProgram(program []byte) bool {
 }
 
 // summarizeFirmware refuses firmware that would boot a kernel without checking it.
-func summarizeFirmware(image []byte) (store.FirmwareSummary, error) {
+func summarizeFirmware(image []byte) (rootnode.FirmwareSummary, error) {
 	firmware, err := attest.ParseFirmware(image)
-	return store.FirmwareSummary(firmware), err
+	return rootnode.FirmwareSummary(firmware), err
 }

@@ -12,7 +12,7 @@ import (
 	"strings"
 
 	"github.com/formthefog/formation/fogvm/confidential/ovmf"
-	"github.com/formthefog/formation/store"
+	"github.com/formthefog/formation/store/rootnode"
 )
 
 // The packages of a confidential base. No version is pinned, because versions leave the archive.
@@ -42,9 +42,9 @@ const (
 type parts struct {
 	Recipe        string // what they were made from, except the archive's content
 	KernelVersion string
-	Firmware      store.FirmwareSummary
+	Firmware      rootnode.FirmwareSummary
 	Hardening     string // for the provenance
-	ModulesFiles  store.Digest
+	ModulesFiles  rootnode.Digest
 	Packages      []debPackage
 
 	dir string

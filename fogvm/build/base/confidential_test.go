@@ -14,6 +14,7 @@ import (
 	"github.com/formthefog/formation/internal/testing/imagetest"
 	"github.com/formthefog/formation/internal/testing/testtier"
 	"github.com/formthefog/formation/store"
+	"github.com/formthefog/formation/store/rootnode"
 )
 
 func TestKernelWithoutAConfidentialFeatureIsRefused(t *testing.T) {
@@ -46,7 +47,7 @@ func TestProvenanceTellsStockFirmware(t *testing.T) {
 		t.Error("an image without the tables for SEV-SNP was accepted")
 	}
 	old := "derived from x; ovmf-amdsev 1 sha256 00"
-	if !HasStockFirmware(&store.Base{Provenance: old}) || HasStockFirmware(&store.Base{Provenance: old + p.Hardening}) {
+	if !HasStockFirmware(&rootnode.Base{Provenance: old}) || HasStockFirmware(&rootnode.Base{Provenance: old + p.Hardening}) {
 		t.Errorf("the hardening is recorded as %q", p.Hardening)
 	}
 }

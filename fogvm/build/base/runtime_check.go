@@ -13,7 +13,7 @@ import (
 	"github.com/u-root/u-root/pkg/cpio"
 
 	"github.com/formthefog/formation/fogvm/confidential/ovmf"
-	"github.com/formthefog/formation/store"
+	"github.com/formthefog/formation/store/rootnode"
 )
 
 // ErrUntrue means that a confidential base says something false about its images.
@@ -27,9 +27,9 @@ func OwnCommandLine() string { return confidentialCommandLine }
 
 // CheckRuntime compares all that a confidential base contributes to a measurement, and the hash of its agent,
 // with its images. It cannot tell whether firmware, kernel and modules are Debian's.
-func CheckRuntime(s Source, b *store.Base) error {
+func CheckRuntime(s Source, b *rootnode.Base) error {
 	var images [3][]byte
-	for i, e := range []store.Entry{b.Firmware, b.Kernel, b.Initrd} {
+	for i, e := range []rootnode.Entry{b.Firmware, b.Kernel, b.Initrd} {
 		if e.Size > maxBootImage {
 			return fmt.Errorf("%w: its %s has more than %d MiB", ErrUntrue, e.Kind, maxBootImage>>20)
 		}

@@ -17,7 +17,7 @@ import (
 	"time"
 
 	"github.com/formthefog/formation/fogvm/build/squashfs"
-	"github.com/formthefog/formation/store"
+	"github.com/formthefog/formation/store/rootnode"
 )
 
 // errBadTree marks a tree that splitTree rejects, not one that a failed bootstrap cut off.
@@ -31,7 +31,7 @@ const maxNote = 1 << 20
 type sideTree struct {
 	dir   string            // holds tree/boot and tree/lib/modules
 	notes map[string]string // small files of sideDir: release, packages, …
-	files store.Digest      // of the root file system as a tar stream
+	files rootnode.Digest   // of the root file system as a tar stream
 }
 
 // squashRootfs reads the bootstrap's tar and writes the root file system to

@@ -6,7 +6,7 @@
 package buildplan
 
 import (
-	"github.com/formthefog/formation/store"
+	"github.com/formthefog/formation/store/rootnode"
 )
 
 // MaxSteps bounds the nodes of a plan. Overlayfs stacks at most 500 folders.
@@ -18,8 +18,8 @@ type Node struct {
 	Line int    // in the Dockerfile, from 1
 	Text string // the instruction; "" for a step that the user did not write
 
-	Context  bool          // the build context folder
-	Image    []store.Entry // layers, topmost first
+	Context  bool             // the build context folder
+	Image    []rootnode.Entry // layers, topmost first
 	Download *Download
 	Git      *Git
 

@@ -11,7 +11,7 @@ import (
 	"golang.org/x/text/encoding/unicode"
 
 	"github.com/formthefog/formation/fogvm/build/image"
-	"github.com/formthefog/formation/store"
+	"github.com/formthefog/formation/store/rootnode"
 )
 
 // compile knows one image, "node:22".
@@ -20,7 +20,7 @@ func compile(t *testing.T, text string, o Options) (*Compiled, error) {
 		if ref != "node:22" {
 			return nil, image.ErrNotFound
 		}
-		img := &image.Image{Name: "node:22@sha256:00", Layers: []store.Entry{{SHA256: make([]byte, 32)}}}
+		img := &image.Image{Name: "node:22@sha256:00", Layers: []rootnode.Entry{{SHA256: make([]byte, 32)}}}
 		img.Config.Env, img.Config.User, img.Config.OnBuild = []string{"PATH=/node"}, "node", []string{"RUN trigger"}
 		return img, nil
 	}

@@ -14,7 +14,7 @@ import (
 	"time"
 
 	"github.com/formthefog/formation/internal/whole"
-	"github.com/formthefog/formation/store"
+	"github.com/formthefog/formation/store/rootnode"
 )
 
 // The files of the cache are named after their keys:
@@ -39,7 +39,7 @@ var tempFile = regexp.MustCompile(`^\.(import|[a-z]+-[0-9a-f]{64})-[0-9]+$`)
 
 // cacheRecord is valid as long as the store has all its layers.
 type cacheRecord struct {
-	Layers  []store.Entry
+	Layers  []rootnode.Entry
 	Sources []string // diff IDs of the listings that lead to the layers
 	Digest  string   // only in name records: of the manifest or index
 	Config  []byte   // only in name records
@@ -84,7 +84,7 @@ func (im *Importer) loadRecord(key string) (r cacheRecord, ok bool) {
 	return r, ok
 }
 
-func (im *Importer) hasLayers(layers []store.Entry) bool {
+func (im *Importer) hasLayers(layers []rootnode.Entry) bool {
 	for _, e := range layers {
 		if _, err := im.Store.Path(e); err != nil {
 			return false

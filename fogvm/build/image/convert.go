@@ -15,7 +15,7 @@ import (
 	v1 "github.com/google/go-containerregistry/pkg/v1"
 
 	"github.com/formthefog/formation/internal/lists"
-	"github.com/formthefog/formation/store"
+	"github.com/formthefog/formation/store/rootnode"
 )
 
 const parallelDownloads = 3
@@ -53,12 +53,12 @@ type layerInput struct {
 type layerOutput struct {
 	key    string
 	source string // diff ID of its topmost source layer
-	entry  store.Entry
+	entry  rootnode.Entry
 	image  *spool // nil if the store has the layer
 }
 
 // importLayers converts layers, given lowest first, and returns them topmost first.
-func (im *Importer) importLayers(ctx context.Context, layers []sourceLayer) ([]store.Entry, error) {
+func (im *Importer) importLayers(ctx context.Context, layers []sourceLayer) ([]rootnode.Entry, error) {
 	diffIDs := lists.Map(layers, func(l sourceLayer) string { return l.diffID })
 	key := "stack " + strings.Join(diffIDs, " ")
 	if stack, ok := im.loadRecord(key); ok {
@@ -228,13 +228,13 @@ func (c *conversion) convertDiff(ctx context.Context, source string, d diff, b *
 	return err
 }
 
-func (c *conversion) commitLayers(ctx context.Context) (stack []store.Entry, err error) {
+func (c *conversion) commitLayers(ctx context.Context) (stack []rootnode.Entry, err error) {
 	for _, out := range c.outputs {
 		if out.image != nil {
 			if out.entry, err = c.storeLayer(ctx, out.image, out.entry.Files); err != nil {
 				return nil, err
 			}
-			if err := c.writeCache(out.key, cacheRecord{Layers: []store.Entry{out.entry}, Sources: []string{out.source}}); err != nil {
+			if err := c.writeCache(out.key, cacheRecord{Layers: []rootnode.Entry{out.entry}, Sources: []string{out.source}}); err != nil {
 				return nil, err
 			}
 		}
@@ -252,8 +252,8 @@ func (c *conversion) commitLayers(ctx context.Context) (stack []store.Entry, err
 
 // pushLayer puts a layer on top of a copy of the stack. A layer covers every entry of an
 // equal layer below, so that one is dropped: overlayfs refuses the same folder twice.
-func pushLayer(stack []store.Entry, top store.Entry) []store.Entry {
-	return append([]store.Entry{top}, slices.DeleteFunc(slices.Clone(stack), top.SameFiles)...)
+func pushLayer(stack []rootnode.Entry, top rootnode.Entry) []rootnode.Entry {
+	return append([]rootnode.Entry{top}, slices.DeleteFunc(slices.Clone(stack), top.SameFiles)...)
 }
 
 // moveToFile moves the content of a spool to a named temporary file.
@@ -273,7 +273,7 @@ func (im *Importer) moveToFile(s *spool) (path string, err error) {
 }
 
 // storeLayer hands a converted layer to the store.
-func (im *Importer) storeLayer(ctx context.Context, image *spool, files store.Digest) (e store.Entry, err error) {
+func (im *Importer) storeLayer(ctx context.Context, image *spool, files rootnode.Digest) (e rootnode.Entry, err error) {
 	path, err := im.moveToFile(image)
 	if err != nil {
 		return e, err

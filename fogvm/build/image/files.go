@@ -15,7 +15,7 @@ import (
 	"strings"
 
 	"github.com/formthefog/formation/fogvm/build/squashfs"
-	"github.com/formthefog/formation/store"
+	"github.com/formthefog/formation/store/rootnode"
 )
 
 // File is a file or folder that hides the image's content at Target, like a bind mount. Links
@@ -81,7 +81,7 @@ func (im *Importer) AddFiles(ctx context.Context, img *Image, files []File) (*Im
 }
 
 // readTree stacks layers of the store, given topmost first, as overlayfs does.
-func (im *Importer) readTree(ctx context.Context, layers []store.Entry) (*tree, error) {
+func (im *Importer) readTree(ctx context.Context, layers []rootnode.Entry) (*tree, error) {
 	t := newTree(im.limits.newBudget())
 	for _, layer := range slices.Backward(layers) {
 		image, err := im.Store.Path(layer)

@@ -20,7 +20,7 @@ import (
 	dockerspec "github.com/moby/docker-image-spec/specs-go/v1"
 
 	"github.com/formthefog/formation/fogvm/build/squashfs"
-	"github.com/formthefog/formation/store"
+	"github.com/formthefog/formation/store/rootnode"
 )
 
 // MaxLayers limits the layers of an imported image; the topmost ones are merged to fit. A guest can
@@ -33,13 +33,13 @@ type Image struct {
 	// It contains no local path.
 	Name   string
 	Config dockerspec.DockerOCIImageConfig
-	Layers []store.Entry // topmost first; none for "scratch"
+	Layers []rootnode.Entry // topmost first; none for "scratch"
 }
 
 // Store is the part of *store.Store that an Importer needs.
 type Store interface {
-	Path(e store.Entry) (string, error)
-	AddImage(ctx context.Context, path, kind, format string) (store.Entry, error)
+	Path(e rootnode.Entry) (string, error)
+	AddImage(ctx context.Context, path, kind, format string) (rootnode.Entry, error)
 }
 
 // PullPolicy decides when Pull contacts the registry.

@@ -14,8 +14,8 @@ import (
 
 	dockerspec "github.com/moby/docker-image-spec/specs-go/v1"
 
-	"github.com/formthefog/formation/store"
 	"github.com/formthefog/formation/store/formfile"
+	"github.com/formthefog/formation/store/rootnode"
 	"github.com/formthefog/formation/store/run"
 )
 
@@ -30,8 +30,8 @@ const (
 // RunConfig translates the image's settings, and adds the default sizes of a Formfile. Each note is
 // one line about a setting that could not be translated. Only an unusable user, command or working
 // directory is an error.
-func (img *Image) RunConfig() (cfg store.RunConfig, notes []string, err error) {
-	t := translation{RunConfig: store.RunConfig{
+func (img *Image) RunConfig() (cfg rootnode.RunConfig, notes []string, err error) {
+	t := translation{RunConfig: rootnode.RunConfig{
 		VCPU: formfile.DefaultVCPU, MemoryBytes: formfile.DefaultMemoryBytes, DiskBytes: formfile.DefaultDiskBytes,
 		Restart: formfile.DefaultRestart, Init: "agent", Partition: formfile.DefaultPartition,
 	}}
@@ -55,7 +55,7 @@ func (img *Image) RunConfig() (cfg store.RunConfig, notes []string, err error) {
 }
 
 type translation struct {
-	store.RunConfig
+	rootnode.RunConfig
 	notes []string
 }
 
@@ -144,7 +144,7 @@ func (t *translation) setEnv(env []string) {
 			excess = append(excess, key)
 		default:
 			room -= len(pair) + pairOverhead
-			t.Env = append(t.Env, store.EnvVar{Scope: "system", Key: key, Value: value})
+			t.Env = append(t.Env, rootnode.EnvVar{Scope: "system", Key: key, Value: value})
 		}
 	}
 	t.noteOmitted("ENV", malformed, "not a valid name with a value")
@@ -187,7 +187,7 @@ func (t *translation) setLabels(labels map[string]string) {
 			excess = append(excess, key)
 		default:
 			room -= size
-			t.Labels = append(t.Labels, store.EnvVar{Key: key, Value: labels[key]})
+			t.Labels = append(t.Labels, rootnode.EnvVar{Key: key, Value: labels[key]})
 		}
 	}
 	t.noteOmitted("LABEL", reserved, "the name is reserved")
@@ -196,7 +196,7 @@ func (t *translation) setLabels(labels map[string]string) {
 
 func (t *translation) setPorts(exposed map[string]struct{}) {
 	var malformed []string
-	ports := map[store.Port]bool{}
+	ports := map[rootnode.Port]bool{}
 	for _, text := range slices.Sorted(maps.Keys(exposed)) {
 		numbers, proto, _ := strings.Cut(strings.ToLower(text), "/")
 		from, to, _ := strings.Cut(numbers, "-")
@@ -207,11 +207,11 @@ func (t *translation) setPorts(exposed map[string]struct{}) {
 			continue
 		}
 		for port := first; port <= min(last, first+formfile.MaxExpose); port++ {
-			ports[store.Port{Port: int(port), Proto: proto}] = true
+			ports[rootnode.Port{Port: int(port), Proto: proto}] = true
 		}
 	}
 	t.noteOmitted("EXPOSE", malformed, "not a TCP or UDP port")
-	t.Expose = slices.SortedFunc(maps.Keys(ports), func(a, b store.Port) int {
+	t.Expose = slices.SortedFunc(maps.Keys(ports), func(a, b rootnode.Port) int {
 		return cmp.Or(strings.Compare(a.Proto, b.Proto), a.Port-b.Port)
 	})
 	if len(t.Expose) > formfile.MaxExpose {
@@ -239,7 +239,7 @@ func (t *translation) setHealth(c *dockerspec.DockerOCIImageConfig) {
 		t.addNote("left out HEALTHCHECK: it needs CMD or CMD-SHELL and a command of at most %d bytes", formfile.MaxValueBytes)
 		return
 	}
-	t.Health = &store.Health{
+	t.Health = &rootnode.Health{
 		Kind: "cmd", Command: argv,
 		Interval: clampOption(t, "interval", cmp.Or(h.Interval, 30*time.Second), time.Second, time.Hour).Milliseconds(),
 		Timeout:  clampOption(t, "timeout", cmp.Or(h.Timeout, 30*time.Second), 100*time.Millisecond, 10*time.Minute).Milliseconds(),

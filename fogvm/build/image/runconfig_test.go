@@ -10,6 +10,7 @@ import (
 	"testing"
 
 	"github.com/formthefog/formation/store"
+	"github.com/formthefog/formation/store/rootnode"
 )
 
 func parseConfig(t *testing.T, config string) *Image {
@@ -78,7 +79,7 @@ func TestOverfullConfigStillFitsAPack(t *testing.T) {
 		t.Fatalf("got %q, %v", notes, err)
 	}
 	key := ed25519.NewKeyFromSeed(make([]byte, ed25519.SeedSize))
-	base := must(s.PutBase(t.Context(), store.Base{Name: "base", Kernel: layer, Rootfs: layer}, key))
-	_, err = s.PutPack(t.Context(), store.Root{Name: "web", Base: base, Layers: slices.Repeat([]store.Entry{layer}, store.MaxLayers), Run: cfg}, key)
+	base := must(s.PutBase(t.Context(), rootnode.Base{Name: "base", Kernel: layer, Rootfs: layer}, key))
+	_, err = s.PutPack(t.Context(), rootnode.Root{Name: "web", Base: base, Layers: slices.Repeat([]rootnode.Entry{layer}, rootnode.MaxLayers), Run: cfg}, key)
 	check(t, err)
 }

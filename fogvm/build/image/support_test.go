@@ -21,7 +21,7 @@ import (
 
 	"github.com/formthefog/formation/fogvm/build/squashfs"
 	"github.com/formthefog/formation/internal/testing/imagetest"
-	"github.com/formthefog/formation/store"
+	"github.com/formthefog/formation/store/rootnode"
 )
 
 type items = []imagetest.Entry
@@ -56,16 +56,16 @@ func withXattrs(e imagetest.Entry, pairs ...string) imagetest.Entry {
 // folderStore keeps layers as files, so that tests can count and remove them.
 type folderStore string
 
-func (s folderStore) Path(e store.Entry) (string, error) {
+func (s folderStore) Path(e rootnode.Entry) (string, error) {
 	path := filepath.Join(string(s), e.Root.String())
 	_, err := os.Stat(path)
 	return path, err
 }
 
-func (s folderStore) AddImage(_ context.Context, path, kind, format string) (store.Entry, error) {
+func (s folderStore) AddImage(_ context.Context, path, kind, format string) (rootnode.Entry, error) {
 	const sha256Code = 0x12
 	root := must(cid.V1Builder{Codec: cid.Raw, MhType: sha256Code}.Sum(must(os.ReadFile(path))))
-	return store.Entry{Root: root, Kind: kind, Format: format}, os.Rename(path, filepath.Join(string(s), root.String()))
+	return rootnode.Entry{Root: root, Kind: kind, Format: format}, os.Rename(path, filepath.Join(string(s), root.String()))
 }
 
 // newImporter also hides the logins of the person who runs the tests.
@@ -124,7 +124,7 @@ func readImage(t *testing.T, im *Importer, saved []byte) *Image {
 }
 
 // showLayer describes a layer in one line. It leaves out the usual modes and owners.
-func showLayer(t *testing.T, im *Importer, layer store.Entry) string {
+func showLayer(t *testing.T, im *Importer, layer rootnode.Entry) string {
 	t.Helper()
 	image := must(im.Store.Path(layer))
 	var shown []string

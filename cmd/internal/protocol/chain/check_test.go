@@ -21,6 +21,7 @@ import (
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/fogvm/confidential/chainfile"
 	"github.com/formthefog/formation/store"
+	"github.com/formthefog/formation/store/rootnode"
 )
 
 func keyOf(n byte) ed25519.PrivateKey { return ed25519.NewKeyFromSeed(bytes.Repeat([]byte{n}, 32)) }
@@ -66,17 +67,17 @@ func (w *world) member(m stmt.MemberBody) []byte {
 }
 
 func (w *world) makePack(s *store.Store, text string) (string, []store.SignedRoot) {
-	image := func(kind string) store.Entry {
+	image := func(kind string) rootnode.Entry {
 		path := filepath.Join(w.t.TempDir(), kind)
 		w.must(os.WriteFile(path, []byte(kind+text), 0o600))
 		e, err := s.AddImage(w.t.Context(), path, kind, "squashfs")
 		w.must(err)
 		return e
 	}
-	base, err := s.PutBase(w.t.Context(), store.Base{Name: "test:1", Kernel: image("kernel"), Rootfs: image("rootfs")}, rootKey)
+	base, err := s.PutBase(w.t.Context(), rootnode.Base{Name: "test:1", Kernel: image("kernel"), Rootfs: image("rootfs")}, rootKey)
 	w.must(err)
-	run := store.RunConfig{VCPU: 1, MemoryBytes: 256 << 20, DiskBytes: 1 << 30, Entrypoint: []string{"/bin/true"}}
-	id, err := s.PutPack(w.t.Context(), store.Root{Name: "web", Base: base, Layers: []store.Entry{image("layer")}, Run: run}, ownerKey)
+	run := rootnode.RunConfig{VCPU: 1, MemoryBytes: 256 << 20, DiskBytes: 1 << 30, Entrypoint: []string{"/bin/true"}}
+	id, err := s.PutPack(w.t.Context(), rootnode.Root{Name: "web", Base: base, Layers: []rootnode.Entry{image("layer")}, Run: run}, ownerKey)
 	w.must(err)
 	roots, err := s.SignedRoots(w.t.Context(), id)
 	w.must(err)

@@ -7,7 +7,7 @@ import (
 
 	"github.com/formthefog/formation/cmd/internal/protocol/text/phrase"
 	"github.com/formthefog/formation/crdt/stmt"
-	"github.com/formthefog/formation/store"
+	"github.com/formthefog/formation/store/rootnode"
 )
 
 // Verdict is the result for one link.
@@ -84,21 +84,21 @@ type Report struct {
 	Fields map[string]string `json:"fields,omitempty"`
 
 	isLocked, isLive bool
-	base             *store.Base
+	base             *rootnode.Base
 	failedCheck      string // the last one
 }
 
 // Runtime has the SHA-256 of each file that a confidential guest boots, as its base declares them.
 type Runtime struct {
-	Firmware  store.Digest `json:"firmware"`
-	Kernel    store.Digest `json:"kernel"`
-	Initramfs store.Digest `json:"initramfs"`
-	Agent     store.Digest `json:"agent"`
-	Packages  []string     `json:"packages"`
+	Firmware  rootnode.Digest `json:"firmware"`
+	Kernel    rootnode.Digest `json:"kernel"`
+	Initramfs rootnode.Digest `json:"initramfs"`
+	Agent     rootnode.Digest `json:"agent"`
+	Packages  []string        `json:"packages"`
 }
 
 // Base returns the pack's base, or nil if no valid root or evidence has it.
-func (r *Report) Base() *store.Base { return r.base }
+func (r *Report) Base() *rootnode.Base { return r.base }
 
 // Add inserts a link in its place.
 func (r *Report) Add(kind Kind, verdict Verdict, format string, args ...any) {

@@ -20,6 +20,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/protocol/api"
 	"github.com/formthefog/formation/cmd/internal/protocol/text/usererr"
 	"github.com/formthefog/formation/store"
+	"github.com/formthefog/formation/store/rootnode"
 )
 
 const someCID = "bafyreib7aedmn7itmd3lqhf5ppf34zat37iiw7yk5yxkje3td6w73aztrq"
@@ -38,15 +39,15 @@ func openStore(t *testing.T) *store.Store {
 }
 
 func putPack(t *testing.T, s *store.Store, name string) *store.Share {
-	image := func(kind string) store.Entry {
+	image := func(kind string) rootnode.Entry {
 		file := filepath.Join(t.TempDir(), kind)
 		must(0, os.WriteFile(file, []byte(kind), 0o600))
 		return must(s.AddImage(t.Context(), file, kind, "raw"))
 	}
 	key := ed25519.NewKeyFromSeed(make([]byte, 32))
-	base := must(s.PutBase(t.Context(), store.Base{Name: "test:1", Kernel: image("kernel"), Rootfs: image("rootfs")}, key))
-	return must(s.Share(must(s.PutPack(t.Context(), store.Root{
-		Name: name, Base: base, Layers: []store.Entry{image("layer")}, Run: store.RunConfig{VCPU: 1, MemoryBytes: 256 << 20, DiskBytes: 1 << 30},
+	base := must(s.PutBase(t.Context(), rootnode.Base{Name: "test:1", Kernel: image("kernel"), Rootfs: image("rootfs")}, key))
+	return must(s.Share(must(s.PutPack(t.Context(), rootnode.Root{
+		Name: name, Base: base, Layers: []rootnode.Entry{image("layer")}, Run: rootnode.RunConfig{VCPU: 1, MemoryBytes: 256 << 20, DiskBytes: 1 << 30},
 	}, key))))
 }
 

@@ -12,7 +12,7 @@ import (
 	"github.com/formthefog/formation/fogvm/guestwire"
 	"github.com/formthefog/formation/fogvm/vmhost"
 	"github.com/formthefog/formation/fogvm/vmhost/vmspec"
-	"github.com/formthefog/formation/store"
+	"github.com/formthefog/formation/store/rootnode"
 )
 
 // benchCommit changes one file in a VM with a 1 GiB disk and commits it, as form commit does.
@@ -28,7 +28,7 @@ func benchCommit(ctx context.Context, e *env) (map[string]float64, error) {
 	defer st.Close()
 	o := build.CommitOptions{Store: st, CacheDir: filepath.Join(e.Dir, "build"), Changes: build.Changes{IsGuestFile: guestwire.IsWrittenByAgent},
 		Key: ed25519.NewKeyFromSeed(make([]byte, ed25519.SeedSize))}
-	o.Root = store.Root{Name: "bench", Base: base, Run: store.RunConfig{VCPU: vm.VCPU, MemoryBytes: vm.MemoryBytes, DiskBytes: vm.DiskBytes}}
+	o.Root = rootnode.Root{Name: "bench", Base: base, Run: rootnode.RunConfig{VCPU: vm.VCPU, MemoryBytes: vm.MemoryBytes, DiskBytes: vm.DiskBytes}}
 	if o.Parent, err = st.PutPack(ctx, o.Root, o.Key); err != nil {
 		return nil, err
 	}

@@ -17,6 +17,7 @@ import (
 	"github.com/ipfs/go-cid"
 
 	"github.com/formthefog/formation/store"
+	"github.com/formthefog/formation/store/rootnode"
 )
 
 const (
@@ -176,10 +177,10 @@ var packKey = ed25519.NewKeyFromSeed(make([]byte, ed25519.SeedSize))
 
 // benchPack creates a pack with the file as its only layer, on a tiny base.
 func benchPack(ctx context.Context, s *store.Store, layer string) (pack cid.Cid, image string, err error) {
-	tiny := func(kind string) (store.Entry, error) {
+	tiny := func(kind string) (rootnode.Entry, error) {
 		path := layer + "." + kind
 		if err := os.WriteFile(path, []byte(kind), 0o600); err != nil {
-			return store.Entry{}, err
+			return rootnode.Entry{}, err
 		}
 		return s.AddImage(ctx, path, kind, "raw")
 	}
@@ -191,7 +192,7 @@ func benchPack(ctx context.Context, s *store.Store, layer string) (pack cid.Cid,
 	if err != nil {
 		return cid.Undef, "", err
 	}
-	base, err := s.PutBase(ctx, store.Base{Name: "bench", Kernel: kernel, Rootfs: rootfs}, packKey)
+	base, err := s.PutBase(ctx, rootnode.Base{Name: "bench", Kernel: kernel, Rootfs: rootfs}, packKey)
 	if err != nil {
 		return cid.Undef, "", err
 	}
@@ -202,7 +203,7 @@ func benchPack(ctx context.Context, s *store.Store, layer string) (pack cid.Cid,
 	if image, err = s.Path(e); err != nil {
 		return cid.Undef, "", err
 	}
-	pack, err = s.PutPack(ctx, store.Root{Name: "bench", Base: base, Layers: []store.Entry{e}}, packKey)
+	pack, err = s.PutPack(ctx, rootnode.Root{Name: "bench", Base: base, Layers: []rootnode.Entry{e}}, packKey)
 	return pack, image, err
 }
 

@@ -16,6 +16,7 @@ import (
 	"github.com/formthefog/formation/fogvm/vmhost/vmspec"
 	"github.com/formthefog/formation/internal/wakeup"
 	"github.com/formthefog/formation/store"
+	"github.com/formthefog/formation/store/rootnode"
 )
 
 // benchBoot times a VM from the request to its agent's hello, including disk, initramfs and shim.
@@ -66,7 +67,7 @@ func benchVM(ctx context.Context, e *env) (vmspec.VM, error) {
 	var lowers [2]string
 	for _, p := range []struct {
 		into  *string
-		entry store.Entry
+		entry rootnode.Entry
 	}{{&vm.Kernel, base.Kernel}, {&vm.Initrd, base.Initrd}, {&lowers[0], base.Modules}, {&lowers[1], base.Rootfs}} {
 		if *p.into, err = st.Path(p.entry); err != nil {
 			return vm, err

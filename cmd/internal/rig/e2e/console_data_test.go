@@ -23,6 +23,7 @@ import (
 	"github.com/formthefog/formation/internal/testing/browsertest"
 	"github.com/formthefog/formation/internal/testing/imagetest"
 	"github.com/formthefog/formation/store"
+	"github.com/formthefog/formation/store/rootnode"
 	storerun "github.com/formthefog/formation/store/run"
 )
 
@@ -57,10 +58,10 @@ func TestE2EConsoleData(t *testing.T) {
 }
 
 // putPack stores the pack that change makes of a root. The store's packs have a tiny base, because each backup copies it.
-func (r dataRig) putPack(t *testing.T, change func(*store.Store, *store.Root)) (pack string) {
+func (r dataRig) putPack(t *testing.T, change func(*store.Store, *rootnode.Root)) (pack string) {
 	packs := client.Store{Dir: filepath.Join(r.f.home(), ".local/share/form/store")}
 	must(t, packs.Use(t.Context(), func(s *store.Store) error {
-		var root store.Root
+		var root rootnode.Root
 		change(s, &root)
 		id, err := s.PutPack(t.Context(), root, testKey(7))
 		pack = id.String()
@@ -74,18 +75,18 @@ func (r dataRig) ship(t *testing.T, memory uint64, file string, flags ...string)
 	files, image := t.TempDir(), filepath.Join(t.TempDir(), "layer")
 	writeProjectFile(t, filepath.Join(files, "app", file), file)
 	must(t, exec.Command("mksquashfs", files, image, "-quiet", "-no-fragments", "-comp", "zstd").Run())
-	pack = r.putPack(t, func(s *store.Store, root *store.Root) {
-		add := func(path, kind string) store.Entry {
+	pack = r.putPack(t, func(s *store.Store, root *rootnode.Root) {
+		add := func(path, kind string) rootnode.Entry {
 			return imagetest.Must(s.AddImage(t.Context(), path, kind, "squashfs"))
 		}
-		stub := func(kind string) store.Entry { // a fake VM boots nothing
+		stub := func(kind string) rootnode.Entry { // a fake VM boots nothing
 			path := filepath.Join(t.TempDir(), kind)
 			writeProjectFile(t, path, kind)
 			return add(path, kind)
 		}
-		base := store.Base{Name: "test:1", Kernel: stub("kernel"), Initrd: stub("initrd"), Modules: stub("modules"), Rootfs: stub("rootfs")}
-		*root = store.Root{Name: "shop", Base: imagetest.Must(s.PutBase(t.Context(), base, testKey(7))), Layers: []store.Entry{add(image, "layer")},
-			Run: store.RunConfig{VCPU: 1, MemoryBytes: memory, DiskBytes: 1 << 30, Entrypoint: []string{"true"}, Expose: []store.Port{{Port: 8080, Proto: "tcp", Public: true}}}}
+		base := rootnode.Base{Name: "test:1", Kernel: stub("kernel"), Initrd: stub("initrd"), Modules: stub("modules"), Rootfs: stub("rootfs")}
+		*root = rootnode.Root{Name: "shop", Base: imagetest.Must(s.PutBase(t.Context(), base, testKey(7))), Layers: []rootnode.Entry{add(image, "layer")},
+			Run: rootnode.RunConfig{VCPU: 1, MemoryBytes: memory, DiskBytes: 1 << 30, Entrypoint: []string{"true"}, Expose: []rootnode.Port{{Port: 8080, Proto: "tcp", Public: true}}}}
 		root.Run.Volumes = []storerun.Volume{{Path: "/data", Bytes: 1 << 30}}
 	})
 	r.me.must(append([]string{"ship", pack, "--wait"}, flags...)...)
@@ -335,7 +336,7 @@ func (r dataRig) secrets(t *testing.T, b consoleTab) {
 func (r dataRig) releases(t *testing.T, b consoleTab) {
 	first := r.me.instance("shop").Pack
 	second := r.ship(t, 512<<20, "second.txt", "--new-disk")
-	r.putPack(t, func(s *store.Store, root *store.Root) { // a fake VM cannot commit
+	r.putPack(t, func(s *store.Store, root *rootnode.Root) { // a fake VM cannot commit
 		parent := cid.MustParse(second)
 		*root = *imagetest.Must(s.Pack(t.Context(), parent))
 		root.Parent, root.Message = &parent, hostileText

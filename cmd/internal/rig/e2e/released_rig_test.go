@@ -22,6 +22,7 @@ import (
 	"github.com/formthefog/formation/fogvm/confidential/custody/custodytest"
 	"github.com/formthefog/formation/fogvm/vmhost"
 	"github.com/formthefog/formation/store"
+	"github.com/formthefog/formation/store/rootnode"
 	storerun "github.com/formthefog/formation/store/run"
 	"github.com/formthefog/formation/wg/wgtest"
 )
@@ -140,7 +141,7 @@ func (s *releasedSwarm) exportPack(name string) string {
 	packs, err := store.Open(store.Config{Dir: t.TempDir()})
 	must(t, err)
 	defer packs.Close()
-	image := func(kind, content string) store.Entry {
+	image := func(kind, content string) rootnode.Entry {
 		must(t, os.WriteFile(s.file("image"), bytes.Repeat([]byte(kind+content), 4096)[:4096], 0o600))
 		e, err := packs.AddImage(ctx, s.file("image"), kind, "raw")
 		must(t, err)
@@ -149,10 +150,10 @@ func (s *releasedSwarm) exportPack(name string) string {
 		}
 		return e
 	}
-	base := store.Base{Name: "tiny:1", Kernel: image("kernel", ""), Initrd: image("initrd", ""), Modules: image("modules", ""), Rootfs: image("rootfs", "")}
-	root := store.Root{Name: name, Layers: []store.Entry{image("layer", name)}, Run: store.RunConfig{VCPU: 1, MemoryBytes: 512 << 20, DiskBytes: 1 << 30, Entrypoint: []string{"true"}}}
+	base := rootnode.Base{Name: "tiny:1", Kernel: image("kernel", ""), Initrd: image("initrd", ""), Modules: image("modules", ""), Rootfs: image("rootfs", "")}
+	root := rootnode.Root{Name: name, Layers: []rootnode.Entry{image("layer", name)}, Run: rootnode.RunConfig{VCPU: 1, MemoryBytes: 512 << 20, DiskBytes: 1 << 30, Entrypoint: []string{"true"}}}
 	root.Run.Volumes = []storerun.Volume{{Path: "/data", Bytes: 1 << 30}}
-	root.Run.Expose = []store.Port{{Port: 80, Proto: "tcp", Public: true}}
+	root.Run.Expose = []rootnode.Port{{Port: 80, Proto: "tcp", Public: true}}
 	switch name {
 	case "broken":
 		root.Run.Entrypoint = []string{"false"}

@@ -20,6 +20,7 @@ import (
 	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/store"
+	"github.com/formthefog/formation/store/rootnode"
 )
 
 func keyOf(n byte) ed25519.PrivateKey { return ed25519.NewKeyFromSeed(bytes.Repeat([]byte{n}, 32)) }
@@ -50,17 +51,17 @@ type rig struct {
 func newRig(t *testing.T) *rig {
 	s := must(store.Open(store.Config{Dir: t.TempDir()}))
 	t.Cleanup(func() { s.Close() })
-	image := func(kind, format string) store.Entry {
+	image := func(kind, format string) rootnode.Entry {
 		path := filepath.Join(t.TempDir(), kind)
 		must(0, os.WriteFile(path, []byte(kind), 0o600))
 		return must(s.AddImage(t.Context(), path, kind, format))
 	}
 	r := &rig{t: t, state: crdt.NewState(stmt.NetworkID{}, stmt.Key{}, crdt.NewModel()), authors: map[stmt.Key]*crdt.Author{}, holders: map[string]stmt.Key{}}
-	r.base = must(s.PutBase(t.Context(), store.Base{
+	r.base = must(s.PutBase(t.Context(), rootnode.Base{
 		Name: "test:1", Kernel: image("kernel", "vmlinuz"), Initrd: image("initrd", "cpio"), Modules: image("modules", "squashfs"), Rootfs: image("rootfs", "squashfs"),
 	}, alice))
-	r.pack = must(s.PutPack(t.Context(), store.Root{
-		Name: "web", Base: r.base, Layers: []store.Entry{image("layer", "squashfs")}, Run: store.RunConfig{VCPU: 1, MemoryBytes: 256 << 20, DiskBytes: 1 << 30},
+	r.pack = must(s.PutPack(t.Context(), rootnode.Root{
+		Name: "web", Base: r.base, Layers: []rootnode.Entry{image("layer", "squashfs")}, Run: rootnode.RunConfig{VCPU: 1, MemoryBytes: 256 << 20, DiskBytes: 1 << 30},
 	}, alice))
 	r.Rules = must(Open(Config{Path: filepath.Join(t.TempDir(), "marks"), Store: s, View: r.state.View, World: r.worldOf, RemovedDevice: r.isRemoved}))
 	return r

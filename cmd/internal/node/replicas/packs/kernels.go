@@ -77,7 +77,7 @@ func (k *Kernels) learnVersion(ctx context.Context, base string) error {
 		return err
 	}
 	_, b, err := store.ReadRoot(id, block.RawData())
-	k.versions.Store(base, cmp.Or(b, &store.Base{}).KernelPackageVersion()) // another try would bring the same bytes
+	k.versions.Store(base, cmp.Or(b, &rootnode.Base{}).KernelPackageVersion()) // another try would bring the same bytes
 	return err
 }
 

@@ -26,6 +26,7 @@ import (
 	"github.com/formthefog/formation/internal/testing/testwait"
 	"github.com/formthefog/formation/p2p/fair"
 	"github.com/formthefog/formation/store"
+	"github.com/formthefog/formation/store/rootnode"
 )
 
 func keyOf(n byte) ed25519.PrivateKey { return ed25519.NewKeyFromSeed(bytes.Repeat([]byte{n}, 32)) }
@@ -61,7 +62,7 @@ func newRig(t *testing.T) *rig {
 	t.Parallel()
 	r := &rig{t: t, store: openStore(t), state: crdt.NewState(stmt.NetworkID{}, stmt.Key{}, crdt.NewModel())}
 	r.view.Store(r.state.View())
-	r.base = must(r.store.PutBase(t.Context(), store.Base{Name: "test:1", Kernel: r.image("kernel", 1, 100), Rootfs: r.image("rootfs", 2, 100)}, alice))
+	r.base = must(r.store.PutBase(t.Context(), rootnode.Base{Name: "test:1", Kernel: r.image("kernel", 1, 100), Rootfs: r.image("rootfs", 2, 100)}, alice))
 	r.Catalogue = NewCatalogue(Config{
 		Store: r.store, View: r.view.Load, Offer: func() uint64 { return 8 << 20 }, Logger: slog.New(slog.DiscardHandler),
 		Accepts: func(k stmt.Key) bool { return k != stmt.KeyOf(refusedOwner) }, IsLimited: func(k stmt.Key) bool { return k == stmt.KeyOf(bob) },
@@ -73,7 +74,7 @@ func newRig(t *testing.T) *rig {
 	return r
 }
 
-func (r *rig) image(kind string, seed byte, size int) store.Entry {
+func (r *rig) image(kind string, seed byte, size int) rootnode.Entry {
 	path, data := filepath.Join(r.t.TempDir(), kind), make([]byte, size)
 	must(rand.NewChaCha8([32]byte{seed}).Read(data))
 	must(0, os.WriteFile(path, data, 0o600))
@@ -81,9 +82,9 @@ func (r *rig) image(kind string, seed byte, size int) store.Entry {
 }
 
 func (r *rig) pack(seed byte, size int, parent *cid.Cid) cid.Cid {
-	return must(r.store.PutPack(r.t.Context(), store.Root{
-		Name: "web", Base: r.base, Parent: parent, Layers: []store.Entry{r.image("layer", seed, size)},
-		Run: store.RunConfig{VCPU: 1, MemoryBytes: 256 << 20, DiskBytes: 1 << 30},
+	return must(r.store.PutPack(r.t.Context(), rootnode.Root{
+		Name: "web", Base: r.base, Parent: parent, Layers: []rootnode.Entry{r.image("layer", seed, size)},
+		Run: rootnode.RunConfig{VCPU: 1, MemoryBytes: 256 << 20, DiskBytes: 1 << 30},
 	}, alice))
 }
 
@@ -283,8 +284,8 @@ func TestConnectionsAndStalledReadersAreLimited(t *testing.T) {
 
 func TestPackagesAreServedOnlyWhilePublishedAndWithinTheLimit(t *testing.T) {
 	r := newRig(t)
-	root, install := *must(r.store.Pack(t.Context(), r.pack(10, 100, nil))), make(store.Digest, 32)
-	root.Source = &store.SourceRecord{Digest: install, Installs: []store.Digest{install}}
+	root, install := *must(r.store.Pack(t.Context(), r.pack(10, 100, nil))), make(rootnode.Digest, 32)
+	root.Source = &rootnode.SourceRecord{Digest: install, Installs: []rootnode.Digest{install}}
 	pack, kept := must(r.store.PutPack(t.Context(), root, alice)), r.image("packages", 11, 2<<20) // bob may keep 1 MiB
 	must(0, r.store.KeepPackages(install, kept))
 	packages, other := must(r.store.OfferPackages(pack)), r.pack(12, 100, nil)

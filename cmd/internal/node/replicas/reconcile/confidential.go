@@ -20,7 +20,7 @@ import (
 	"github.com/formthefog/formation/fogvm/vmhost"
 	"github.com/formthefog/formation/fogvm/vmhost/vmspec"
 	"github.com/formthefog/formation/internal/codes"
-	"github.com/formthefog/formation/store"
+	"github.com/formthefog/formation/store/rootnode"
 )
 
 // Confidential has what a node needs to run confidential guests.
@@ -50,7 +50,7 @@ type KeyRelay interface {
 }
 
 // checkProtection returns an error unless an instance and its pack are both confidential, or both not.
-func checkProtection(s *appspec.Spec, root *store.Root) error {
+func checkProtection(s *appspec.Spec, root *rootnode.Root) error {
 	switch isConfidential := root.Run.Confidential != ""; {
 	case isConfidential && s.Grant == nil:
 		return errors.New("its pack is confidential, but the instance is not; ship the pack under a new name, with a current version of form")
@@ -62,8 +62,8 @@ func checkProtection(s *appspec.Spec, root *store.Root) error {
 
 // runtime is a confidential pack's root and base, as a launch needs them.
 type runtime struct {
-	pack  *store.Root
-	base  *store.Base
+	pack  *rootnode.Root
+	base  *rootnode.Base
 	roots custody.Roots
 }
 
@@ -89,7 +89,7 @@ func (r *Reconciler) loadRuntime(ctx context.Context, pack string) (rt runtime, 
 }
 
 // setLaunch makes vm confidential.
-func (r *Reconciler) setLaunch(vm *vmspec.VM, base *store.Base, l custody.Launch, roots custody.Roots) (err error) {
+func (r *Reconciler) setLaunch(vm *vmspec.VM, base *rootnode.Base, l custody.Launch, roots custody.Roots) (err error) {
 	node := r.cfg.Confidential
 	c := &vmspec.Confidential{Simulated: node.TEE == nodelabel.TEESimulated, CBit: node.CBit, ReducedBits: node.ReducedBits, Start: custody.Start{Network: node.Network, Launch: l, Roots: roots}}
 	if c.Boot, err = custody.BootOf(base, vm.VCPU, c.Simulated); err != nil {

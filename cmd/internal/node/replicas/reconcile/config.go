@@ -19,6 +19,7 @@ import (
 	"github.com/formthefog/formation/fogvm/vmhost/vmspec"
 	"github.com/formthefog/formation/internal/codes"
 	"github.com/formthefog/formation/store"
+	"github.com/formthefog/formation/store/rootnode"
 )
 
 // State is the shared state of the swarm. *statesync.Replica implements it.
@@ -31,9 +32,9 @@ type State interface {
 
 // Content gives access to the node's packs. *store.Store implements it.
 type Content interface {
-	Pack(ctx context.Context, c cid.Cid) (*store.Root, error)
-	Base(ctx context.Context, c cid.Cid) (*store.Base, error)
-	Path(e store.Entry) (string, error)
+	Pack(ctx context.Context, c cid.Cid) (*rootnode.Root, error)
+	Base(ctx context.Context, c cid.Cid) (*rootnode.Base, error)
+	Path(e rootnode.Entry) (string, error)
 	List(ctx context.Context) ([]store.Info, error)
 }
 

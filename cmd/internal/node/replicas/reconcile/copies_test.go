@@ -11,7 +11,7 @@ import (
 	"github.com/formthefog/formation/crdt/nodelabel"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/fogvm/copies"
-	"github.com/formthefog/formation/store"
+	"github.com/formthefog/formation/store/rootnode"
 )
 
 // fakeCopier becomes the holder of whatever it is asked to found. Its data is never safe.
@@ -59,7 +59,7 @@ func TestCopyingServiceGetsWishesOnlyWhileTheNodeDecides(t *testing.T) {
 	m.start()
 	t.Cleanup(m.kill)
 	<-m.state.Synced(0)
-	o := ship(t, m, l.add("one", store.RunConfig{}), 1)
+	o := ship(t, m, l.add("one", rootnode.RunConfig{}), 1)
 	o.set(m, func(s *appspec.Spec) {
 		s.Replicate, s.Labels = appspec.ReplicateStrict, map[string]string{nodelabel.Copies: nodelabel.CopiesKept}
 	})

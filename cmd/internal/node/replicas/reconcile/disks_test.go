@@ -12,7 +12,7 @@ import (
 
 	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/stmt"
-	"github.com/formthefog/formation/store"
+	"github.com/formthefog/formation/store/rootnode"
 )
 
 // A disk that is set aside fits only the files of its pack. Both are kept until the owner deletes
@@ -20,7 +20,7 @@ import (
 func TestPackOfADiskIsKept(t *testing.T) {
 	t.Parallel()
 	h, l := newHub(), newLibrary()
-	one, two := l.add("one", store.RunConfig{}), l.add("two", store.RunConfig{})
+	one, two := l.add("one", rootnode.RunConfig{}), l.add("two", rootnode.RunConfig{})
 	m := newMachine(t, h, l, 1)
 	o := ship(t, m, one, 1)
 	o.waitReady(m, 1)
@@ -60,7 +60,7 @@ func TestPackOfADiskIsKept(t *testing.T) {
 // empty disk. The host takes the replica back with its data, and the other disk is set aside.
 func TestRebootedHostTakesItsReplicaBack(t *testing.T) {
 	h, l := newHub(), newLibrary()
-	p := l.add("one", store.RunConfig{})
+	p := l.add("one", rootnode.RunConfig{})
 	ms := []*machine{newMachine(t, h, l, 1), newMachine(t, h, l, 2)}
 	o := ship(t, ms[0], p, 1)
 	first, other := ms[0], ms[1]

@@ -11,7 +11,7 @@ import (
 	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/fogvm/vmhost/vmspec"
-	"github.com/formthefog/formation/store"
+	"github.com/formthefog/formation/store/rootnode"
 )
 
 // vouch signs the owner's vouch for m, or its withdrawal.
@@ -63,7 +63,7 @@ func TestOnlyAProhibitionCutsAStopShort(t *testing.T) {
 				m.start()
 				t.Cleanup(m.kill)
 				m.lingers.Store(true)
-				o := ship(t, m, l.add("one", store.RunConfig{}), 1)
+				o := ship(t, m, l.add("one", rootnode.RunConfig{}), 1)
 				o.vouch(m, false)
 				o.set(m, func(s *appspec.Spec) { s.Operators = []stmt.Key{o.a.Owner()} })
 				o.waitReady(m, 1)

@@ -21,6 +21,7 @@ import (
 	"github.com/formthefog/formation/fogvm/vmhost/vmspec"
 	"github.com/formthefog/formation/internal/testing/testwait"
 	"github.com/formthefog/formation/store"
+	"github.com/formthefog/formation/store/rootnode"
 )
 
 // hub is a network in memory: streams are pipes, gossip is a call. A node that
@@ -258,7 +259,7 @@ func (c countedLiveness) Changed() <-chan struct{} { return c.Liveness.Changed()
 // library has all packs of a test. A fakeStore has one node's part of them.
 type library struct {
 	mu    sync.Mutex
-	roots map[string]*store.Root
+	roots map[string]*rootnode.Root
 	fail  map[string]error // fetches of these packs fail
 }
 
@@ -280,20 +281,20 @@ func cidOf(name string) cid.Cid {
 	return cid.NewCidV1(cid.DagCBOR, sum)
 }
 
-func entry(kind string) store.Entry {
-	return store.Entry{Kind: kind, Root: cidOf(kind), Size: 1, Format: "squashfs"}
+func entry(kind string) rootnode.Entry {
+	return rootnode.Entry{Kind: kind, Root: cidOf(kind), Size: 1, Format: "squashfs"}
 }
 
 func newLibrary() *library {
-	return &library{roots: map[string]*store.Root{}, fail: map[string]error{}}
+	return &library{roots: map[string]*rootnode.Root{}, fail: map[string]error{}}
 }
 
 // add puts a pack into the library and returns its CID.
-func (l *library) add(name string, run store.RunConfig) string {
+func (l *library) add(name string, run rootnode.RunConfig) string {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	c := cidOf(name).String()
-	l.roots[c] = &store.Root{Name: name, Base: cidOf("base"), Layers: []store.Entry{entry("top"), entry("bottom")}, Run: run}
+	l.roots[c] = &rootnode.Root{Name: name, Base: cidOf("base"), Layers: []rootnode.Entry{entry("top"), entry("bottom")}, Run: run}
 	return c
 }
 
@@ -307,7 +308,7 @@ func newFakeStore(l *library) *fakeStore {
 	return &fakeStore{lib: l, here: map[string]bool{}, pinned: map[string]bool{}}
 }
 
-func (s *fakeStore) Pack(_ context.Context, c cid.Cid) (*store.Root, error) {
+func (s *fakeStore) Pack(_ context.Context, c cid.Cid) (*rootnode.Root, error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if !s.here[c.String()] {
@@ -318,11 +319,11 @@ func (s *fakeStore) Pack(_ context.Context, c cid.Cid) (*store.Root, error) {
 	return s.lib.roots[c.String()], nil
 }
 
-func (s *fakeStore) Base(context.Context, cid.Cid) (*store.Base, error) {
-	return &store.Base{Kernel: entry("kernel"), Initrd: entry("initrd"), Modules: entry("modules"), Rootfs: entry("rootfs")}, nil
+func (s *fakeStore) Base(context.Context, cid.Cid) (*rootnode.Base, error) {
+	return &rootnode.Base{Kernel: entry("kernel"), Initrd: entry("initrd"), Modules: entry("modules"), Rootfs: entry("rootfs")}, nil
 }
 
-func (s *fakeStore) Path(e store.Entry) (string, error) { return "/store/" + e.Kind, nil }
+func (s *fakeStore) Path(e rootnode.Entry) (string, error) { return "/store/" + e.Kind, nil }
 
 func (s *fakeStore) List(context.Context) ([]store.Info, error) {
 	s.mu.Lock()

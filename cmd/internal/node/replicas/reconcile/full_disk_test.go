@@ -11,7 +11,7 @@ import (
 
 	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/nodelabel"
-	"github.com/formthefog/formation/store"
+	"github.com/formthefog/formation/store/rootnode"
 )
 
 // breakVotes keeps the node from writing its votes, as a full disk does. mend undoes that.
@@ -73,7 +73,7 @@ func TestVotersThatCannotWriteAreNamed(t *testing.T) {
 func TestAFullDiskTakesNoReplica(t *testing.T) {
 	t.Parallel()
 	h, l := newHub(), newLibrary()
-	p := l.add("one", store.RunConfig{})
+	p := l.add("one", rootnode.RunConfig{})
 	m := newMachine(t, h, l, 1)
 	web := ship(t, m, p, 1)
 	web.waitReady(m, 1)

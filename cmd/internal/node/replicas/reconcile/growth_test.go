@@ -10,7 +10,7 @@ import (
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/fogvm/vmhost/vmspec"
-	"github.com/formthefog/formation/store"
+	"github.com/formthefog/formation/store/rootnode"
 )
 
 // A replica keeps its size while its node has no room for a larger one, and grows when there is
@@ -18,7 +18,7 @@ import (
 func TestGrowthWaitsForRoom(t *testing.T) {
 	t.Parallel()
 	h, l := newHub(), newLibrary()
-	p := l.add("one", store.RunConfig{})
+	p := l.add("one", rootnode.RunConfig{})
 	m := newMachine(t, h, l, 1)
 	web := ship(t, m, p, 1)
 	web.waitReady(m, 1)
@@ -68,7 +68,7 @@ func TestReplicaServesWhileItsDiskGrows(t *testing.T) {
 	t.Parallel()
 	h, l := newHub(), newLibrary()
 	m := newMachine(t, h, l, 1)
-	web := ship(t, m, l.add("one", store.RunConfig{}), 1)
+	web := ship(t, m, l.add("one", rootnode.RunConfig{}), 1)
 	web.set(m, func(s *appspec.Spec) { s.NameDisk("named") })
 	current := func() bool {
 		spec, _ := m.state.View().Instance(web.id)

@@ -20,7 +20,7 @@ import (
 	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/fogvm/guestwire"
-	"github.com/formthefog/formation/store"
+	"github.com/formthefog/formation/store/rootnode"
 )
 
 // identity is what a replica's clients remember.
@@ -40,7 +40,7 @@ func newMovingSwarm(t *testing.T, replicas int) (movingSwarm, *library) {
 		t.Cleanup(m.kill)
 		ms = append(ms, m)
 	}
-	return movingSwarm{ship(t, ms[0], l.add("web", store.RunConfig{}), replicas), ms}, l
+	return movingSwarm{ship(t, ms[0], l.add("web", rootnode.RunConfig{}), replicas), ms}, l
 }
 
 func (s movingSwarm) live() *machine {
@@ -81,9 +81,9 @@ func TestAddressAndHostKeyFollowAReplica(t *testing.T) {
 			t.Fatalf("after %s the replica has %+v, want %+v", after, got, want)
 		}
 	}
-	s.set(host, func(spec *appspec.Spec) { spec.Pack = l.add("web2", store.RunConfig{}) })
+	s.set(host, func(spec *appspec.Spec) { spec.Pack = l.add("web2", rootnode.RunConfig{}) })
 	within(t, time.Minute, "the release has arrived", func() error {
-		if spec, _ := s.live().state.View().Instance(s.id); spec.Pack != l.add("web2", store.RunConfig{}) {
+		if spec, _ := s.live().state.View().Instance(s.id); spec.Pack != l.add("web2", rootnode.RunConfig{}) {
 			return fmt.Errorf("the pack is %s", spec.Pack)
 		}
 		return nil
@@ -167,7 +167,7 @@ func TestSecondSlotKeepsItsIdentity(t *testing.T) {
 func TestHostKeyOfAnOlderGuestIsKept(t *testing.T) {
 	t.Parallel()
 	m := newMachine(t, newHub(), newLibrary(), 1)
-	o := ship(t, m, m.lib.add("web", store.RunConfig{}), 1)
+	o := ship(t, m, m.lib.add("web", rootnode.RunConfig{}), 1)
 	o.waitReady(m, 1)
 	id := appspec.VMID(o.id, 0)
 	seed := m.rec.hostKeys.seedOf(id)

@@ -20,7 +20,7 @@ import (
 	"github.com/formthefog/formation/fogvm/vmhost/vmspec"
 	"github.com/formthefog/formation/internal/boottime"
 	"github.com/formthefog/formation/internal/testing/golden"
-	"github.com/formthefog/formation/store"
+	"github.com/formthefog/formation/store/rootnode"
 )
 
 // testLeases are short, but still far longer than a busy host takes to answer.
@@ -38,7 +38,7 @@ func newFence(t *testing.T) *contractRig { return newContract(t, appspec.Partiti
 func newContract(t *testing.T, contract string, replicas int) *contractRig {
 	t.Helper()
 	h, l := newHub(), newLibrary()
-	pack := l.add("web", store.RunConfig{Entrypoint: []string{"/web"}})
+	pack := l.add("web", rootnode.RunConfig{Entrypoint: []string{"/web"}})
 	f := &contractRig{ms: []*machine{newMachine(t, h, l, 1), newMachine(t, h, l, 2), newMachine(t, h, l, 3)}}
 	a, err := authors.New(keyOf(200), network, nil)
 	must(t, err)
@@ -444,7 +444,7 @@ func TestStopMinorityWhileNothingIsDecided(t *testing.T) {
 	f := newContract(t, appspec.PartitionStopMinority, 1)
 	holder := f.serves("the replica runs", nil)
 	holder.deciding(true)
-	pack := holder.lib.add("keeps", store.RunConfig{})
+	pack := holder.lib.add("keeps", rootnode.RunConfig{})
 	id, raws, err := f.a.Create(appspec.Spec{
 		Policy:   appspec.Policy{Name: "keeps", Replicas: 3},
 		Settings: appspec.Settings{Pack: pack, VCPU: 1, MemoryBytes: 256 << 20, DiskBytes: 1 << 30},

@@ -14,14 +14,14 @@ import (
 	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/fogvm/vmhost"
-	"github.com/formthefog/formation/store"
+	"github.com/formthefog/formation/store/rootnode"
 )
 
 func TestTakeoverDoesNotReuseAnOutdatedDisk(t *testing.T) {
 	t.Parallel()
 	h, l := newHub(), newLibrary()
 	first := newMachine(t, h, l, 1)
-	o := ship(t, first, l.add("one", store.RunConfig{}), 1)
+	o := ship(t, first, l.add("one", rootnode.RunConfig{}), 1)
 	o.waitReady(first, 1)
 	vm := appspec.VMID(o.id, 0)
 	disk := filepath.Join(first.dir, "vms", vm, "disk.raw")

@@ -14,6 +14,7 @@ import (
 	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/store"
+	"github.com/formthefog/formation/store/rootnode"
 )
 
 // packsOf returns a packCache over a fakeStore, with the test's clock and without its loop.
@@ -50,7 +51,7 @@ func TestFetchesLeavePinsAlone(t *testing.T) {
 		s := newFakeStore(l)
 		now := time.Hour
 		p := packsOf(s, &now)
-		l.add("one", store.RunConfig{})
+		l.add("one", rootnode.RunConfig{})
 		c := cidOf("one")
 		must(t, p.fetchUnpinned(t.Context(), c, nil, func(store.Progress) {}))
 		if len(s.pinned) != 0 {
@@ -85,7 +86,7 @@ func TestBadPacksWaitLong(t *testing.T) {
 			s := newFakeStore(l)
 			now := time.Hour
 			p := packsOf(s, &now)
-			c := l.add("one", store.RunConfig{})
+			c := l.add("one", rootnode.RunConfig{})
 			l.setFail(c, tc.err)
 			p.setWanted([]string{c}, nil, plan.World{}, true)
 			try := func(want bool) {
@@ -121,7 +122,7 @@ func TestBadPacksWaitLong(t *testing.T) {
 // The size of a fetch is recorded for the takeover budget, and forgotten with the pack.
 func TestFetchesAreMeasured(t *testing.T) {
 	l := newLibrary()
-	l.add("one", store.RunConfig{})
+	l.add("one", rootnode.RunConfig{})
 	c := cidOf("one").String()
 	now := time.Hour
 	p := packsOf(newFakeStore(l), &now)
@@ -145,7 +146,7 @@ func TestFetchesAreMeasured(t *testing.T) {
 func TestANewHolderEndsThePauseAfterFailedFetches(t *testing.T) {
 	for failure, retries := range map[error]bool{store.ErrNoPeer: true, store.ErrCorrupt: false} {
 		l, now := newLibrary(), time.Hour
-		p, c := packsOf(newFakeStore(l), &now), l.add("one", store.RunConfig{})
+		p, c := packsOf(newFakeStore(l), &now), l.add("one", rootnode.RunConfig{})
 		l.setFail(c, failure)
 		held := plan.World{Nodes: []crdt.Node{{Key: stmt.Key{1}, Holds: []string{c}}}}
 		for n, step := range []struct {

@@ -8,14 +8,14 @@ import (
 
 	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/fogvm/vmhost/vmspec"
-	"github.com/formthefog/formation/store"
+	"github.com/formthefog/formation/store/rootnode"
 )
 
 func (c countedVMs) SetStandbyVMs(vms []vmspec.VM) { c.expected.Store(&vms) }
 
 func TestSpareNodePreparesItsVM(t *testing.T) {
 	h, l := newHub(), newLibrary()
-	pack := l.add("web", store.RunConfig{})
+	pack := l.add("web", rootnode.RunConfig{})
 	ms := []*machine{newMachine(t, h, l, 1), newMachine(t, h, l, 2)}
 	o := ship(t, ms[0], pack, 1)
 	if o.waitReady(ms[0], 1)[0] != ms[0].key {

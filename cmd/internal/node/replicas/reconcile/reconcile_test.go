@@ -29,6 +29,7 @@ import (
 	"github.com/formthefog/formation/internal/boottime"
 	"github.com/formthefog/formation/internal/testing/golden"
 	"github.com/formthefog/formation/store"
+	"github.com/formthefog/formation/store/rootnode"
 )
 
 var network = stmt.NewNetworkID("test", stmt.Key{})
@@ -270,7 +271,7 @@ func (o *owner) waitReady(m *machine, replicas int) (out map[int]stmt.Key) {
 // updated, scaled, drained and deleted.
 func TestLifeOfAnInstance(t *testing.T) {
 	h, l := newHub(), newLibrary()
-	p1, p2 := l.add("one", store.RunConfig{}), l.add("two", store.RunConfig{})
+	p1, p2 := l.add("one", rootnode.RunConfig{}), l.add("two", rootnode.RunConfig{})
 	all := map[stmt.Key]*machine{}
 	var ms []*machine
 	for n := range byte(4) {
@@ -351,7 +352,7 @@ func TestLifeOfAnInstance(t *testing.T) {
 func TestFetchFailuresShow(t *testing.T) {
 	t.Parallel()
 	h, l := newHub(), newLibrary()
-	p := l.add("one", store.RunConfig{})
+	p := l.add("one", rootnode.RunConfig{})
 	l.setFail(p, errors.New("no route to origin"))
 	m := newMachine(t, h, l, 1)
 	o := ship(t, m, p, 1)
@@ -376,7 +377,7 @@ func TestFetchFailuresShow(t *testing.T) {
 func TestRunningVMOutlivesItsDefinition(t *testing.T) {
 	t.Parallel()
 	h, l := newHub(), newLibrary()
-	p := l.add("one", store.RunConfig{})
+	p := l.add("one", rootnode.RunConfig{})
 	m := newMachine(t, h, l, 1)
 	o := ship(t, m, p, 1)
 	o.waitReady(m, 1)
@@ -401,7 +402,7 @@ func TestRunningVMOutlivesItsDefinition(t *testing.T) {
 func TestVMsOutliveALostState(t *testing.T) {
 	t.Parallel()
 	h, l := newHub(), newLibrary()
-	p := l.add("one", store.RunConfig{})
+	p := l.add("one", rootnode.RunConfig{})
 	m := newMachine(t, h, l, 1)
 	o := ship(t, m, p, 1)
 	o.waitReady(m, 1)
@@ -438,7 +439,7 @@ func TestVMsOutliveALostState(t *testing.T) {
 func TestUnpublishedClaims(t *testing.T) {
 	t.Parallel()
 	h, l := newHub(), newLibrary()
-	p := l.add("one", store.RunConfig{})
+	p := l.add("one", rootnode.RunConfig{})
 	m := newMachine(t, h, l, 1)
 	ended, kept := ship(t, m, p, 1), ship(t, m, p, 1)
 	ended.waitReady(m, 1)
@@ -463,12 +464,12 @@ func TestCollectKeepsLeases(t *testing.T) {
 	t.Parallel()
 	h, l := newHub(), newLibrary()
 	m := newMachine(t, h, l, 1)
-	used, leased := l.add("used", store.RunConfig{}), l.add("leased", store.RunConfig{})
+	used, leased := l.add("used", rootnode.RunConfig{}), l.add("leased", rootnode.RunConfig{})
 	o := ship(t, m, used, 1)
 	o.waitReady(m, 1)
 	must(t, m.rec.Fetch(context.Background(), cidOf("leased"), nil, nil))
 	m.shelf.mu.Lock()
-	m.shelf.here[l.add("old", store.RunConfig{})] = true
+	m.shelf.here[l.add("old", rootnode.RunConfig{})] = true
 	m.shelf.mu.Unlock()
 	m.rec.packs.collectGarbage(context.Background())
 	if got, want := m.rec.packs.completePacks(), []string{used, leased}; len(got) != 2 || !slices.Contains(got, want[0]) || !slices.Contains(got, want[1]) {
@@ -509,12 +510,12 @@ func TestDrainIsKept(t *testing.T) {
 func TestDefine(t *testing.T) {
 	l := newLibrary()
 	s := newFakeStore(l)
-	pack := l.add("hello-server", store.RunConfig{
+	pack := l.add("hello-server", rootnode.RunConfig{
 		VCPU: 2, MemoryBytes: 1 << 30, DiskBytes: 10 << 30, Workdir: "/app", Entrypoint: []string{"python3", "hello.py"},
-		Users:  []store.User{{Name: "bigdog", PasswordHash: "$6$x", Groups: []string{"adm"}, Sudo: true, SSHAuthorizedKeys: []string{"ssh-ed25519 A"}, DisableRoot: true}},
-		Env:    []store.EnvVar{{Scope: "system", Key: "PORT", Value: "80"}, {Scope: "user:bigdog", Key: "A", Value: "b"}},
-		Expose: []store.Port{{Port: 8080, Proto: "tcp", Public: true}},
-		Health: &store.Health{Kind: "http", Port: 8080, Path: "/healthz", Interval: 1500, Timeout: 500, Retries: 4}, Restart: "on-failure",
+		Users:  []rootnode.User{{Name: "bigdog", PasswordHash: "$6$x", Groups: []string{"adm"}, Sudo: true, SSHAuthorizedKeys: []string{"ssh-ed25519 A"}, DisableRoot: true}},
+		Env:    []rootnode.EnvVar{{Scope: "system", Key: "PORT", Value: "80"}, {Scope: "user:bigdog", Key: "A", Value: "b"}},
+		Expose: []rootnode.Port{{Port: 8080, Proto: "tcp", Public: true}},
+		Health: &rootnode.Health{Kind: "http", Port: 8080, Path: "/healthz", Interval: 1500, Timeout: 500, Retries: 4}, Restart: "on-failure",
 	})
 	s.here[pack] = true
 	spec := &appspec.Spec{

@@ -9,7 +9,7 @@ import (
 
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/fogvm/vmhost/vmspec"
-	"github.com/formthefog/formation/store"
+	"github.com/formthefog/formation/store/rootnode"
 )
 
 // shutDown checks that the only VM on m is shut down, with its disk in place.
@@ -24,7 +24,7 @@ func (m *machine) shutDown() error {
 // It starts nothing, even after a restart.
 func TestNodeThatWasTakenOut(t *testing.T) {
 	h, l := newHub(), newLibrary()
-	pack := l.add("one", store.RunConfig{})
+	pack := l.add("one", rootnode.RunConfig{})
 	m := &machine{t: t, hub: h, lib: l, dir: t.TempDir(), n: 1, shelf: newFakeStore(l), out: make(chan struct{})}
 	m.key = stmt.KeyOf(keyOf(1))
 	served, end := make(chan struct{}), make(chan struct{})
@@ -57,7 +57,7 @@ func TestNodeThatWasTakenOut(t *testing.T) {
 func TestNodeThatWasNeverAdmitted(t *testing.T) {
 	t.Parallel()
 	h, l := newHub(), newLibrary()
-	pack := l.add("one", store.RunConfig{})
+	pack := l.add("one", rootnode.RunConfig{})
 	newMachine(t, h, l, 1)
 	m := &machine{t: t, hub: h, lib: l, dir: t.TempDir(), n: 2, shelf: newFakeStore(l)}
 	m.key = stmt.KeyOf(keyOf(2))

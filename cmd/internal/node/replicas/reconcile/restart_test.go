@@ -11,7 +11,7 @@ import (
 	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/crdt/stmt"
-	"github.com/formthefog/formation/store"
+	"github.com/formthefog/formation/store/rootnode"
 )
 
 // A host loses power and boots again. No node reports its replica as serving until it does,
@@ -21,7 +21,7 @@ func TestReplicaIsNotReportedRunningAfterPowerCut(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			h, l := newHub(), newLibrary()
 			host, other := newMachine(t, h, l, 1), newMachine(t, h, l, 2)
-			web := ship(t, other, l.add("one", store.RunConfig{}), 1)
+			web := ship(t, other, l.add("one", rootnode.RunConfig{}), 1)
 			web.set(other, func(s *appspec.Spec) { s.Operators = []stmt.Key{host.key} })
 			web.waitReady(other, 1)
 			host.kill()

@@ -9,7 +9,7 @@ import (
 	"github.com/ipfs/go-cid"
 
 	"github.com/formthefog/formation/crdt/place/plan"
-	"github.com/formthefog/formation/store"
+	"github.com/formthefog/formation/store/rootnode"
 )
 
 // rootCache keeps the verified root nodes that the last step has used. Each step defines every VM again, and would
@@ -19,8 +19,8 @@ type rootCache struct {
 }
 
 type packRoots struct {
-	pack *store.Root
-	base *store.Base
+	pack *rootnode.Root
+	base *rootnode.Base
 }
 
 // beginStep also forgets the packs that the store has lost.

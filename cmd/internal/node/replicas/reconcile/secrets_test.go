@@ -20,7 +20,7 @@ import (
 	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/crdt/seal"
 	"github.com/formthefog/formation/crdt/stmt"
-	"github.com/formthefog/formation/store"
+	"github.com/formthefog/formation/store/rootnode"
 	"github.com/formthefog/formation/store/run"
 )
 
@@ -58,7 +58,7 @@ func (m *machine) given(instance string) string {
 // from a running one, although none is encrypted to its node.
 func TestSecretsFollowAReplica(t *testing.T) {
 	h, l := newHub(), newLibrary()
-	pack := l.add("web", store.RunConfig{})
+	pack := l.add("web", rootnode.RunConfig{})
 	ms := []*machine{newMachine(t, h, l, 1), newMachine(t, h, l, 2), newMachine(t, h, l, 3)}
 	o := ship(t, ms[0], pack, 2)
 	where := o.waitReady(ms[0], 2)
@@ -112,7 +112,7 @@ func TestSecretsFollowAReplica(t *testing.T) {
 func soleReplica(t *testing.T, f seal.Frame) (o *owner, host, standby, other *machine) {
 	t.Helper()
 	h, l := newHub(), newLibrary()
-	pack := l.add("web", store.RunConfig{})
+	pack := l.add("web", rootnode.RunConfig{})
 	ms := []*machine{newMachine(t, h, l, 1), newMachine(t, h, l, 2), newMachine(t, h, l, 3)}
 	o = ship(t, ms[0], pack, 1)
 	runs := o.waitReady(ms[0], 1)[0]
@@ -388,7 +388,7 @@ func (q *question) Write(p []byte) (int, error) { return q.out.Write(p) }
 func TestPartialBundleIsWithheld(t *testing.T) {
 	t.Parallel()
 	h, l := newHub(), newLibrary()
-	pack := l.add("web", store.RunConfig{})
+	pack := l.add("web", rootnode.RunConfig{})
 	m := newMachine(t, h, l, 1)
 	o := ship(t, m, pack, 1)
 	o.waitReady(m, 1)

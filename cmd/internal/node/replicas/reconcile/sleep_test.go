@@ -8,7 +8,7 @@ import (
 	"time"
 
 	"github.com/formthefog/formation/crdt/stmt"
-	"github.com/formthefog/formation/store"
+	"github.com/formthefog/formation/store/rootnode"
 )
 
 // runSteps returns after n steps that began after the call. One more may already be under way.
@@ -46,7 +46,7 @@ func TestNothingIsDoneBetweenWakeAndResync(t *testing.T) {
 		m := newMachine(t, h, l, n+1)
 		ms, all[m.key] = append(ms, m), m
 	}
-	pack := l.add("one", store.RunConfig{})
+	pack := l.add("one", rootnode.RunConfig{})
 	o := ship(t, ms[0], pack, 1)
 	sleeper := all[o.waitReady(ms[0], 1)[0]]
 	sleeper.deciding(true)
@@ -88,7 +88,7 @@ func TestNothingIsDoneBetweenWakeAndResync(t *testing.T) {
 		t.Errorf("after waking, the node considers these peers dead: %v", dead)
 	}
 	sleeper.shelf.mu.Lock()
-	sleeper.shelf.here[l.add("stray", store.RunConfig{})] = true
+	sleeper.shelf.here[l.add("stray", rootnode.RunConfig{})] = true
 	sleeper.shelf.mu.Unlock()
 	sleeper.rec.packs.collectGarbage(context.Background())
 	sleeper.runSteps(10)
@@ -127,7 +127,7 @@ func TestAloneAfterASleep(t *testing.T) {
 	t.Parallel()
 	m := newMachine(t, newHub(), newLibrary(), 1)
 	m.deciding(true)
-	o := ship(t, m, m.lib.add("one", store.RunConfig{}), 1)
+	o := ship(t, m, m.lib.add("one", rootnode.RunConfig{}), 1)
 	o.waitReady(m, 1)
 	m.clock.stop(time.Hour)
 	m.runSteps(1)

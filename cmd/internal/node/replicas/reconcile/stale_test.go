@@ -13,7 +13,7 @@ import (
 	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/authors"
 	"github.com/formthefog/formation/crdt/statesync"
-	"github.com/formthefog/formation/store"
+	"github.com/formthefog/formation/store/rootnode"
 )
 
 // A node keeps a slot that it took over, and its VM, even if it plans again before Watch delivers
@@ -21,7 +21,7 @@ import (
 func TestATakeoverNeedsOneTry(t *testing.T) {
 	h, l := newHub(), newLibrary()
 	dies, takes := newMachine(t, h, l, 1), newMachine(t, h, l, 2)
-	web := ship(t, dies, l.add("one", store.RunConfig{}), 1)
+	web := ship(t, dies, l.add("one", rootnode.RunConfig{}), 1)
 	within(t, 30*time.Second, "a node runs the replica", func() error {
 		for _, m := range []*machine{dies, takes} {
 			if vms := m.vms.List(); len(vms) == 1 && vms[0].Ready {
@@ -77,7 +77,7 @@ func TestRestoredNodeTakesNoSlots(t *testing.T) {
 		name := fmt.Sprint("app-", n)
 		_, raws, err := a.Create(appspec.Spec{
 			Policy:   appspec.Policy{Name: name, Replicas: 1},
-			Settings: appspec.Settings{Pack: l.add(name, store.RunConfig{}), VCPU: 1, MemoryBytes: 256 << 20, DiskBytes: 1 << 30},
+			Settings: appspec.Settings{Pack: l.add(name, rootnode.RunConfig{}), VCPU: 1, MemoryBytes: 256 << 20, DiskBytes: 1 << 30},
 		})
 		must(t, err)
 		if _, err := disk.Submit(context.Background(), raws...); err != nil {

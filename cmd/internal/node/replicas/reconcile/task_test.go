@@ -8,13 +8,13 @@ import (
 	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/fogvm/guestwire"
 	"github.com/formthefog/formation/fogvm/guestwire/guestconfig"
-	"github.com/formthefog/formation/store"
+	"github.com/formthefog/formation/store/rootnode"
 	"github.com/formthefog/formation/store/run"
 )
 
 func TestTaskStartsNothingAndKeepsNothing(t *testing.T) {
-	root := &store.Root{Run: store.RunConfig{Init: guestwire.InitSystemd, Entrypoint: []string{"serve"}, Expose: []store.Port{{Port: 80}},
-		Health: &store.Health{}, Settings: run.Settings{User: "app", Project: "shop", Volumes: []run.Volume{{Path: "/data"}}}}}
+	root := &rootnode.Root{Run: rootnode.RunConfig{Init: guestwire.InitSystemd, Entrypoint: []string{"serve"}, Expose: []rootnode.Port{{Port: 80}},
+		Health: &rootnode.Health{}, Settings: run.Settings{User: "app", Project: "shop", Volumes: []run.Volume{{Path: "/data"}}}}}
 	s := &appspec.Spec{ID: "id", Env: map[string]string{guestwire.TaskVariable: guestwire.Task{ID: "one", Source: "web"}.String()}}
 	g := guestconfig.Of(s, root, 0)
 	task := g.Task

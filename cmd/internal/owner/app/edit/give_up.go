@@ -13,6 +13,7 @@ import (
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/store"
+	"github.com/formthefog/formation/store/rootnode"
 )
 
 // CheckNext refuses an edit whose release SignNext could not build on. It changes nothing.
@@ -64,7 +65,7 @@ func buildOnServing(ctx context.Context, c *client.Client, st *State, e Edit) (E
 		return e, err
 	}
 	previous, change := st.Serving.Spec, e.Change
-	var root *store.Root
+	var root *rootnode.Root
 	err := c.WithStore(ctx, func(s *store.Store) (err error) {
 		root, err = c.ReadPackRoot(ctx, s, previous.Pack)
 		return err

@@ -16,12 +16,12 @@ import (
 	"github.com/formthefog/formation/crdt/reach"
 	"github.com/formthefog/formation/fogvm/guestwire"
 	"github.com/formthefog/formation/internal/lists"
-	"github.com/formthefog/formation/store"
+	"github.com/formthefog/formation/store/rootnode"
 )
 
 // setSpecServices marks a spec whose pack has services, and unmarks any other. It changes s.Labels in place.
-func setSpecServices(s *appspec.Spec, root *store.Root) {
-	if list := lists.Map(root.Run.Services, func(s store.Service) string { return s.Name }); len(list) > 0 {
+func setSpecServices(s *appspec.Spec, root *rootnode.Root) {
+	if list := lists.Map(root.Run.Services, func(s rootnode.Service) string { return s.Name }); len(list) > 0 {
 		value := names.FormatServices(strings.TrimPrefix(root.Name, root.Run.Project+"-"), list)
 		s.Env = client.Edits{Set: map[string]string{names.ServicesVariable: value}}.ApplyTo(s.Env)
 	} else if s.Env[names.ServicesVariable] != "" {
@@ -39,7 +39,7 @@ func setLabelIf(isNeeded bool, s *appspec.Spec, label, value string) {
 }
 
 // SetSpecPack writes a pack and its settings into a spec, except the number of replicas.
-func SetSpecPack(s *appspec.Spec, id cid.Cid, root *store.Root) {
+func SetSpecPack(s *appspec.Spec, id cid.Cid, root *rootnode.Root) {
 	jobs := s.Jobs
 	switch previous, _ := s.Previous(); id.String() {
 	case s.Pack:
@@ -72,5 +72,5 @@ func SetSpecPack(s *appspec.Spec, id cid.Cid, root *store.Root) {
 		}
 	}
 	s.Expose = append(s.Expose, options...)
-	s.GPU = lists.Join(root.Run.GPU, ",", func(g store.GPU) string { return fmt.Sprintf("%s:%d", g.Model, g.Count) })
+	s.GPU = lists.Join(root.Run.GPU, ",", func(g rootnode.GPU) string { return fmt.Sprintf("%s:%d", g.Model, g.Count) })
 }

@@ -20,6 +20,7 @@ import (
 	"github.com/formthefog/formation/internal/bounded"
 	"github.com/formthefog/formation/internal/codes"
 	"github.com/formthefog/formation/store"
+	"github.com/formthefog/formation/store/rootnode"
 )
 
 // RestartService restarts one service in each replica. It returns false, and does nothing, if the
@@ -150,7 +151,7 @@ func ChooseService(i api.Instance) api.Instance {
 }
 
 // ReadService returns the pack of an instance, reduced to the service that i names. It is nil for a base.
-func ReadService(ctx context.Context, c *client.Client, s *store.Store, i api.Instance) (*store.Root, error) {
+func ReadService(ctx context.Context, c *client.Client, s *store.Store, i api.Instance) (*rootnode.Root, error) {
 	root, err := c.ReadPackRoot(ctx, s, i.Pack)
 	if err != nil {
 		return nil, fmt.Errorf("read the pack of %s: %w", i.Name, err)

@@ -25,6 +25,7 @@ import (
 	"github.com/formthefog/formation/internal/lists"
 	"github.com/formthefog/formation/internal/whole"
 	"github.com/formthefog/formation/store"
+	"github.com/formthefog/formation/store/rootnode"
 )
 
 // publishedDir has one file for each network and owner, with a CID on each line.
@@ -74,7 +75,7 @@ const (
 
 // warnPublicCredentials warns about credentials in a pack's settings, and in the names of its files. A
 // file that a later layer deletes counts too.
-func warnPublicCredentials(ctx context.Context, s *store.Store, root *store.Root) error {
+func warnPublicCredentials(ctx context.Context, s *store.Store, root *rootnode.Root) error {
 	packer.WarnCredentials(ctx, root)
 	var found []string
 	seen := 0
@@ -108,7 +109,7 @@ func warnPublicCredentials(ctx context.Context, s *store.Store, root *store.Root
 }
 
 // refuseDeletedFiles fails if a pack would reveal files that its author believes gone.
-func refuseDeletedFiles(ctx context.Context, s *store.Store, root *store.Root) error {
+func refuseDeletedFiles(ctx context.Context, s *store.Store, root *rootnode.Root) error {
 	names, err := packer.ListDeletedFiles(ctx, s, root)
 	if err != nil || len(names) == 0 {
 		return err

@@ -27,6 +27,7 @@ import (
 	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/store"
+	"github.com/formthefog/formation/store/rootnode"
 )
 
 const listPublished = "to list your published packs: {form pack publish}"
@@ -47,7 +48,7 @@ type Publication struct {
 // Plan is a pack that is complete in the store, and that the caller may publish.
 type Plan struct {
 	Pack cid.Cid
-	Root *store.Root
+	Root *rootnode.Root
 	// Packages is the IPFS root with the kept packages, if they are to be published too.
 	Packages    cid.Cid
 	MembersOnly bool
@@ -178,7 +179,9 @@ func NewPlan(ctx context.Context, c *client.Client, r Request) (Plan, error) {
 	return out, err
 }
 
-func hasInstalls(pack *store.Root) bool { return pack.Source != nil && len(pack.Source.Installs) > 0 }
+func hasInstalls(pack *rootnode.Root) bool {
+	return pack.Source != nil && len(pack.Source.Installs) > 0
+}
 
 // Apply sends a pack to the connected node, and signs that nodes may give it to anybody. If the pack is
 // published already, Apply only sends it, and adds the plan's packages.

@@ -17,6 +17,7 @@ import (
 	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/nodelabel"
 	"github.com/formthefog/formation/store"
+	"github.com/formthefog/formation/store/rootnode"
 )
 
 // DefaultTemplate is the name that E2B's SDK sends if a program names no template.
@@ -65,7 +66,7 @@ func (p *Pool) findTemplate(ctx context.Context, c *client.Client, name string) 
 }
 
 // refuseApp keeps the code of the owner's apps from a program that has only the key of sandboxes.
-func refuseApp(ctx context.Context, c *client.Client, name string, pack cid.Cid, root *store.Root) error {
+func refuseApp(ctx context.Context, c *client.Client, name string, pack cid.Cid, root *rootnode.Root) error {
 	au, err := c.LoadAuthor(ctx)
 	if err != nil {
 		return err
@@ -108,7 +109,7 @@ func findSource(ctx context.Context, pk *packer.Packer, name string) (id cid.Cid
 
 // withoutApp keeps a pack's files, accounts, variables and size. Public ports would open a sandbox to everybody, and volumes
 // would outlive it.
-func withoutApp(root store.Root) store.Root {
+func withoutApp(root rootnode.Root) rootnode.Root {
 	r := &root.Run
 	root.Name, root.Source, r.DiskBytes = packName, nil, r.HostDisk()
 	r.Entrypoint, r.Health, r.Expose, r.Volumes, r.Jobs, r.Partition, r.Sleep = nil, nil, nil, nil, nil, "", 0

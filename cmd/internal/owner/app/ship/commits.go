@@ -20,18 +20,19 @@ import (
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/store"
+	"github.com/formthefog/formation/store/rootnode"
 	storerun "github.com/formthefog/formation/store/run"
 )
 
 // hasLayersOf reports whether a pack is made of another's layers, and perhaps more on top.
-func hasLayersOf(pack, other *store.Root) bool {
+func hasLayersOf(pack, other *rootnode.Root) bool {
 	more := len(pack.Layers) - len(other.Layers)
 	return more >= 0 && store.SameFiles(pack.Layers[more:], other.Layers)
 }
 
 // parentOf returns the pack that a commit was made from, or nil. A parent has fewer layers, so a
 // chain of them ends.
-func parentOf(ctx context.Context, c *client.Client, s *store.Store, commit *store.Root) *store.Root {
+func parentOf(ctx context.Context, c *client.Client, s *store.Store, commit *rootnode.Root) *rootnode.Root {
 	if commit.Parent == nil {
 		return nil
 	}
@@ -65,14 +66,14 @@ func (pl *planner) checkCommits(ctx context.Context) error {
 
 // givesUpCommits reports whether the owner has asked for a release without the commits of present. One way is to name
 // a pack of the instance's history: another commit, or the pack below them.
-func (r Request) givesUpCommits(present, next *store.Root) bool {
+func (r Request) givesUpCommits(present, next *rootnode.Root) bool {
 	isNamed := r.Draft.Root == nil && r.BuildsOn == nil
 	return r.DropCommits || r.NewDisk || r.isRollback() || isNamed && (next.Parent != nil || hasLayersOf(present, next))
 }
 
 // describeLostCommits names the commits of an instance's present pack, which may be nil, that the next one lacks. It
 // returns "" if there are none.
-func describeLostCommits(ctx context.Context, c *client.Client, s *store.Store, name string, present, next *store.Root) string {
+func describeLostCommits(ctx context.Context, c *client.Client, s *store.Store, name string, present, next *rootnode.Root) string {
 	var messages []string
 	n := 0
 	for at := present; at != nil && at.Parent != nil && !hasLayersOf(next, at); at = parentOf(ctx, c, s, at) {
@@ -103,7 +104,7 @@ func warnNoPrivateFiles(ctx context.Context, name string, p *Plan) {
 // KeepCommits returns the pack to ship instead of next, so that an instance keeps its commits if
 // they were made on the files of next. That is the present pack, or its files with the settings of
 // next. In all other cases, and with drops, it returns next, with the base of chooseBase.
-func KeepCommits(ctx context.Context, c *client.Client, s *store.Store, old appspec.Spec, present *store.Root, next cid.Cid, drops bool) (cid.Cid, error) {
+func KeepCommits(ctx context.Context, c *client.Client, s *store.Store, old appspec.Spec, present *rootnode.Root, next cid.Cid, drops bool) (cid.Cid, error) {
 	if present == nil || old.ID == "" {
 		return next, nil
 	}

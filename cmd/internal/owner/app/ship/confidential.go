@@ -21,7 +21,7 @@ import (
 	"github.com/formthefog/formation/crdt/nodelabel"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/fogvm/confidential/custody"
-	"github.com/formthefog/formation/store"
+	"github.com/formthefog/formation/store/rootnode"
 	storerun "github.com/formthefog/formation/store/run"
 )
 
@@ -110,7 +110,7 @@ func RefuseGrantOptions(name string, o grant.Options) error {
 }
 
 // RequireSameKind refuses an ordinary pack for a confidential instance, and the reverse.
-func RequireSameKind(c *client.Client, s appspec.Spec, root *store.Root) error {
+func RequireSameKind(c *client.Client, s appspec.Spec, root *rootnode.Root) error {
 	switch isConfidential := root.Run.Confidential != ""; {
 	case s.IsConfidential() && !isConfidential:
 		e := usererr.Errorf(api.ExitUsage, "%s is confidential, and this pack is not; an instance never changes between the two, so nothing was changed", s.Name)
@@ -126,7 +126,7 @@ func RequireSameKind(c *client.Client, s appspec.Spec, root *store.Root) error {
 
 // changesLock reports whether a release begins or ends CONFIDENTIAL locked. present is the root of the pack of s, or
 // nil if no node shows it.
-func changesLock(c *client.Client, s appspec.Spec, present, next *store.Root) (bool, error) {
+func changesLock(c *client.Client, s appspec.Spec, present, next *rootnode.Root) (bool, error) {
 	if !s.IsConfidential() {
 		return false, nil
 	} else if present != nil {

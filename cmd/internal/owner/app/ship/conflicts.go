@@ -22,6 +22,7 @@ import (
 	"github.com/formthefog/formation/internal/codes"
 	"github.com/formthefog/formation/internal/lists"
 	"github.com/formthefog/formation/store"
+	"github.com/formthefog/formation/store/rootnode"
 	storerun "github.com/formthefog/formation/store/run"
 )
 
@@ -46,7 +47,7 @@ func (pl *planner) refuseConflicts(ctx context.Context) error {
 // FindConflictsWithPack returns the first instance or service whose data would hide files of root, and those paths. inUse
 // is the pack that runs. It finds none unless s has the new layers. Neither does it for a commit: only the new guest
 // can tell whether that has come from its own disk.
-func FindConflictsWithPack(ctx context.Context, c *client.Client, s *store.Store, i api.Instance, inUse string, root *store.Root) (name string, paths []string) {
+func FindConflictsWithPack(ctx context.Context, c *client.Client, s *store.Store, i api.Instance, inUse string, root *rootnode.Root) (name string, paths []string) {
 	if root.Parent != nil {
 		return "", nil
 	}
@@ -54,7 +55,7 @@ func FindConflictsWithPack(ctx context.Context, c *client.Client, s *store.Store
 	if len(replicas) == 0 {
 		return "", nil
 	}
-	ask := func(i api.Instance, next, present *store.Root) []string {
+	ask := func(i api.Instance, next, present *rootnode.Root) []string {
 		files, err := listNewFiles(s, next, present)
 		if err != nil || len(files) == 0 {
 			c.Logger().Debug("no new files are compared with the app's data", "instance", i.Name, "err", err)
@@ -127,8 +128,8 @@ func conflictError(name string, paths []string, isCompose bool) error {
 
 // listNewFiles returns the lines of guestwire.WritePackFile for the files in those layers of next that present lacks.
 // It omits the paths that next gives up or mounts over.
-func listNewFiles(s *store.Store, next, present *store.Root) ([]byte, error) {
-	isNew := func(layer store.Entry) bool { return !slices.ContainsFunc(present.Layers, layer.SameFiles) }
+func listNewFiles(s *store.Store, next, present *rootnode.Root) ([]byte, error) {
+	isNew := func(layer rootnode.Entry) bool { return !slices.ContainsFunc(present.Layers, layer.SameFiles) }
 	layers := next.Layers
 	for len(layers) > 0 && !isNew(layers[len(layers)-1]) {
 		layers = layers[:len(layers)-1]

@@ -18,12 +18,13 @@ import (
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/internal/lists"
 	"github.com/formthefog/formation/store"
+	"github.com/formthefog/formation/store/rootnode"
 	storerun "github.com/formthefog/formation/store/run"
 )
 
 // defaultCopies returns the setting of an instance for which nobody has chosen one. Several replicas without volumes
 // are a sign that none has data, and a sandbox ends with its node.
-func defaultCopies(root *store.Root, s appspec.Spec) storerun.Replication {
+func defaultCopies(root *rootnode.Root, s appspec.Spec) storerun.Replication {
 	if len(root.Run.Volumes) == 0 && (storesNothing(root) || s.Replicas > 1 || s.Labels[nodelabel.Tasks] != "") {
 		return storerun.Replication{}
 	}

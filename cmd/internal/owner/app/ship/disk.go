@@ -23,6 +23,7 @@ import (
 	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/nodelabel"
 	"github.com/formthefog/formation/store"
+	"github.com/formthefog/formation/store/rootnode"
 )
 
 // DiskChoice is the disk that an instance's replicas use after a ship.
@@ -56,7 +57,7 @@ func NewDiskName() string { return strings.ToLower(rand.Text()[:10]) }
 
 // chooseDisk lets the replicas keep their disks, unless the owner has given those up: by --new-disk, or by EPHEMERAL
 // if the files differ.
-func chooseDisk(ctx context.Context, c *client.Client, s *store.Store, old appspec.Spec, id cid.Cid, root *store.Root, o Request) (choice DiskChoice, err error) {
+func chooseDisk(ctx context.Context, c *client.Client, s *store.Store, old appspec.Spec, id cid.Cid, root *rootnode.Root, o Request) (choice DiskChoice, err error) {
 	choice = DiskChoice{pack: id, Name: NewDiskName()}
 	if old.ID == "" {
 		return choice, nil

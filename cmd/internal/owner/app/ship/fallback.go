@@ -69,12 +69,12 @@ func warnKeptSettings(ctx context.Context, r edit.ServingRelease, p *Plan) {
 const longestPortWait = 3 * time.Minute
 
 // ReadyLimitOf returns how long a release of root may take to become ready in an instance.
-func ReadyLimitOf(i api.Instance, root *store.Root) time.Duration {
+func ReadyLimitOf(i api.Instance, root *rootnode.Root) time.Duration {
 	limit := max(DefaultReadyWithin, appinfo.ReadyLimit(i)) + time.Duration(root.Run.StartPeriod)*time.Second
 	if h := root.Run.Health; h != nil {
 		limit += time.Duration(int64(h.Retries)*h.Interval) * time.Millisecond
 	}
-	if slices.ContainsFunc(root.Run.Labels, func(l store.EnvVar) bool { return strings.HasPrefix(l.Key, rootnode.ImagePortsLabel) }) {
+	if slices.ContainsFunc(root.Run.Labels, func(l rootnode.EnvVar) bool { return strings.HasPrefix(l.Key, rootnode.ImagePortsLabel) }) {
 		limit += longestPortWait
 	}
 	return limit

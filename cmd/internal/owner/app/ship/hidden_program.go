@@ -16,6 +16,7 @@ import (
 	"github.com/formthefog/formation/fogvm/guestwire"
 	"github.com/formthefog/formation/internal/lists"
 	"github.com/formthefog/formation/store"
+	"github.com/formthefog/formation/store/rootnode"
 	storerun "github.com/formthefog/formation/store/run"
 )
 
@@ -38,7 +39,7 @@ type filledVolume struct {
 }
 
 // listFilledVolumes omits the local paths of a compose service, whose changes the guest merges.
-func listFilledVolumes(cfg store.RunConfig) (all []filledVolume) {
+func listFilledVolumes(cfg rootnode.RunConfig) (all []filledVolume) {
 	for _, v := range cfg.Volumes {
 		if !slices.Contains(cfg.Data.Hidden, v.Path) {
 			all = append(all, filledVolume{v.Path, storerun.Place{Volume: v.Path}})
@@ -77,22 +78,22 @@ func (pl *planner) checkHiddenProgram(ctx context.Context) error {
 }
 
 // listServiceNames returns the services of a shared VM, or else only "".
-func listServiceNames(root *store.Root) []string {
+func listServiceNames(root *rootnode.Root) []string {
 	if len(root.Run.Services) == 0 {
 		return []string{""}
 	}
-	return lists.Map(root.Run.Services, func(s store.Service) string { return s.Name })
+	return lists.Map(root.Run.Services, func(s rootnode.Service) string { return s.Name })
 }
 
 // findService returns one service of a shared VM as a pack. Any other pack stays as it is.
-func findService(root *store.Root, name string) *store.Root {
+func findService(root *rootnode.Root, name string) *rootnode.Root {
 	if s := root.Run.FindService(name); s != nil {
 		return root.ServiceAlone(s)
 	}
 	return root
 }
 
-func (pl *planner) checkFilledVolume(ctx context.Context, service string, next *store.Root, v filledVolume) error {
+func (pl *planner) checkFilledVolume(ctx context.Context, service string, next *rootnode.Root, v filledVolume) error {
 	words := listEntrypointPaths(next.Run)
 	if !isWithin(next.Run.Workdir, v.path) && !slices.ContainsFunc(words, func(w string) bool { return isWithin(w, v.path) }) {
 		return nil
@@ -142,7 +143,7 @@ func (pl *planner) checkFilledVolume(ctx context.Context, service string, next *
 
 // findPackWithVolume returns the pack that has the volume already, and its service. An undone release may have filled it
 // too. present is nil for a new volume. isKnown is false if a pack cannot be read.
-func (pl *planner) findPackWithVolume(ctx context.Context, service string, v filledVolume) (pack string, present *store.Root, isKnown bool) {
+func (pl *planner) findPackWithVolume(ctx context.Context, service string, v filledVolume) (pack string, present *rootnode.Root, isKnown bool) {
 	if pl.plan.IsNew() {
 		return "", nil, true
 	}
@@ -162,7 +163,7 @@ func (pl *planner) findPackWithVolume(ctx context.Context, service string, v fil
 }
 
 // listEntrypointPaths returns each word of the entrypoint as an absolute path.
-func listEntrypointPaths(cfg store.RunConfig) (paths []string) {
+func listEntrypointPaths(cfg rootnode.RunConfig) (paths []string) {
 	folder := path.Join("/", cfg.Workdir)
 	words := strings.FieldsFunc(strings.Join(cfg.Entrypoint, " "), func(r rune) bool { return strings.ContainsRune(" \t\n;&|()<>'\"=", r) })
 	for n, word := range words {
@@ -179,7 +180,7 @@ func listEntrypointPaths(cfg store.RunConfig) (paths []string) {
 
 // findProgram returns a file of the program among those of a volume's folder, or "". Unless it isCertain, the folder
 // may be data that has some scripts.
-func findProgram(cfg store.RunConfig, files map[string]folderFile) (name string, isCertain bool) {
+func findProgram(cfg rootnode.RunConfig, files map[string]folderFile) (name string, isCertain bool) {
 	for _, name := range listEntrypointPaths(cfg) {
 		if f, exists := files[name]; exists && isCode(name, f) {
 			return name, true
@@ -200,7 +201,7 @@ func isCode(name string, f folderFile) bool {
 }
 
 // isCodeInWorkdir is false below hidden folders, where a home folder has the settings of tools.
-func isCodeInWorkdir(cfg store.RunConfig, name string, f folderFile) bool {
+func isCodeInWorkdir(cfg rootnode.RunConfig, name string, f folderFile) bool {
 	return f.isInWorkdir && path.Ext(name) != "" && isCode(name, f) && !strings.Contains(strings.TrimPrefix(name, cfg.Workdir), "/.")
 }
 
@@ -212,7 +213,7 @@ type folderFile struct {
 
 // readFolder returns the files that a pack has below a volume's path, without those under other mounts. Only to
 // compare them does it read their content, or fetch the pack.
-func (pl *planner) readFolder(ctx context.Context, pack string, root *store.Root, folder string, compares bool) (map[string]folderFile, error) {
+func (pl *planner) readFolder(ctx context.Context, pack string, root *rootnode.Root, folder string, compares bool) (map[string]folderFile, error) {
 	files, err := listFolder(pl.store, root, folder, compares)
 	if err == nil || !compares {
 		return files, err
@@ -223,7 +224,7 @@ func (pl *planner) readFolder(ctx context.Context, pack string, root *store.Root
 	return listFolder(pl.store, root, folder, compares)
 }
 
-func listFolder(s *store.Store, root *store.Root, folder string, readsContent bool) (map[string]folderFile, error) {
+func listFolder(s *store.Store, root *rootnode.Root, folder string, readsContent bool) (map[string]folderFile, error) {
 	files, seen, mounts := map[string]folderFile{}, map[string]bool{}, root.Run.MountedPaths()
 	for _, layer := range root.Layers { // the topmost first
 		image, err := s.Path(layer)

@@ -13,7 +13,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/protocol/text/progress"
 	"github.com/formthefog/formation/cmd/internal/protocol/text/usererr"
 	"github.com/formthefog/formation/crdt/appspec"
-	"github.com/formthefog/formation/store"
+	"github.com/formthefog/formation/store/rootnode"
 )
 
 // KindJobs marks the notes about scheduled jobs.
@@ -21,7 +21,7 @@ const KindJobs progress.Kind = "jobs"
 
 // chooseJobs returns the jobs that a spec has after a ship. A ship that changes only jobs keeps the running
 // pack, so the jobs in that pack may be outdated. They do not return when only its flags change.
-func (r Request) chooseJobs(s *appspec.Spec, root *store.Root) map[string]appspec.Job {
+func (r Request) chooseJobs(s *appspec.Spec, root *rootnode.Root) map[string]appspec.Job {
 	if len(r.Overrides) > 0 && r.Pack.Defined() && r.Pack.String() == s.Pack {
 		return s.Jobs
 	}

@@ -23,6 +23,7 @@ import (
 	"github.com/formthefog/formation/crdt/nodelabel"
 	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/store"
+	"github.com/formthefog/formation/store/rootnode"
 	storerun "github.com/formthefog/formation/store/run"
 )
 
@@ -85,7 +86,7 @@ func TestARollbackDoesNotBringBackAJobThatAShipHasRemoved(t *testing.T) {
 	t.Parallel()
 	c := clienttest.NewNode(t).Dial()
 	first, second := clienttest.PutPack(t, c, "a"), clienttest.PutPack(t, c, "b")
-	var built store.Root
+	var built rootnode.Root
 	built.Run.Jobs = []storerun.Job{{Name: "purge", Cron: "@daily"}, {Name: "report", Cron: "@daily"}}
 	before := appspec.Spec{
 		Settings:   appspec.Settings{Pack: first.String()},
@@ -93,7 +94,7 @@ func TestARollbackDoesNotBringBackAJobThatAShipHasRemoved(t *testing.T) {
 		Jobs:       map[string]appspec.Job{"report": {Cron: "@weekly", Command: []string{"true"}, FromPack: true}},
 	}
 	s := before
-	edit.SetSpecPack(&s, second, &store.Root{})
+	edit.SetSpecPack(&s, second, &rootnode.Root{})
 	must(t, s.SetFallback(&before, nil, time.Minute))
 	edit.SetSpecPack(&s, first, &built)
 	if len(s.Jobs) != 1 || s.Jobs["report"].Cron != "@weekly" {

@@ -19,6 +19,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/protocol/text/usererr"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/store"
+	"github.com/formthefog/formation/store/rootnode"
 )
 
 // Upgrade gives an instance the newest kernel, and the agent of its nodes. It reports whether the request is
@@ -125,7 +126,7 @@ func signWithNewestKernel(ctx context.Context, c *client.Client, s *store.Store,
 
 // chooseBase returns the base for a pack that has just been built for an instance. That is the
 // instance's base, if the pack fits it, and would otherwise undo an upgrade or bring an image another Debian.
-func chooseBase(ctx context.Context, c *client.Client, s *store.Store, i api.Instance, next *store.Root) (cid.Cid, error) {
+func chooseBase(ctx context.Context, c *client.Client, s *store.Store, i api.Instance, next *rootnode.Root) (cid.Cid, error) {
 	present := appinfo.ServingPack(i) // the kernel of an undone upgrade must not stay
 	root := c.FindRoot(ctx, s, present)
 	if root == nil || root.Base == next.Base || root.Run.Confidential != next.Run.Confidential {
@@ -157,7 +158,7 @@ func chooseBase(ctx context.Context, c *client.Client, s *store.Store, i api.Ins
 
 // isOwnersChoice reports whether the owner has signed a base, or the caller trusts it. A kernel that a stolen
 // deploy key has shipped must not outlast the next ship.
-func isOwnersChoice(ctx context.Context, c *client.Client, s *store.Store, owner stmt.Key, id cid.Cid, base *store.Base) (bool, error) {
+func isOwnersChoice(ctx context.Context, c *client.Client, s *store.Store, owner stmt.Key, id cid.Cid, base *rootnode.Base) (bool, error) {
 	if named, err := s.Resolve(base.Name); err == nil && named == id || stmt.Key(base.Author) == owner {
 		return true, nil
 	} else if base.Runtime != nil { // a publisher may be one of the hosts
@@ -168,7 +169,7 @@ func isOwnersChoice(ctx context.Context, c *client.Client, s *store.Store, owner
 }
 
 // fetchBaseOf fetches the whole pack if its base is missing, because nodes announce only the pack.
-func fetchBaseOf(ctx context.Context, c *client.Client, s *store.Store, pack string, root *store.Root) error {
+func fetchBaseOf(ctx context.Context, c *client.Client, s *store.Store, pack string, root *rootnode.Root) error {
 	isHere, err := s.Complete(ctx, root.Base)
 	if err == nil && !isHere {
 		_, err = packs.Ensure(ctx, c, s, cid.MustParse(pack))

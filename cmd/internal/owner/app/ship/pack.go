@@ -24,11 +24,12 @@ import (
 	"github.com/formthefog/formation/crdt/place"
 	"github.com/formthefog/formation/internal/lists"
 	"github.com/formthefog/formation/store"
+	"github.com/formthefog/formation/store/rootnode"
 	storerun "github.com/formthefog/formation/store/run"
 )
 
 // CompletePack returns the pack that a request would ship, complete in the store.
-func CompletePack(ctx context.Context, c *client.Client, r Request) (cid.Cid, *store.Root, error) {
+func CompletePack(ctx context.Context, c *client.Client, r Request) (cid.Cid, *rootnode.Root, error) {
 	p := &Plan{request: r}
 	err := c.WithStore(ctx, func(s *store.Store) error {
 		_, _, err := planPack(ctx, c, s, p)
@@ -38,7 +39,7 @@ func CompletePack(ctx context.Context, c *client.Client, r Request) (cid.Cid, *s
 }
 
 // FetchLayers completes a pack in the store, and returns the files of its layers.
-func FetchLayers(ctx context.Context, c *client.Client, s *store.Store, pack string) (root *store.Root, files []string, err error) {
+func FetchLayers(ctx context.Context, c *client.Client, s *store.Store, pack string) (root *rootnode.Root, files []string, err error) {
 	id, err := cid.Decode(pack)
 	if err != nil {
 		return nil, nil, err
@@ -144,7 +145,7 @@ func choosePack(ctx context.Context, c *client.Client, s *store.Store, p *Plan) 
 	return au, name, nil
 }
 
-func refuseOtherArch(ctx context.Context, c *client.Client, s *store.Store, before appspec.Spec, next *store.Root) error {
+func refuseOtherArch(ctx context.Context, c *client.Client, s *store.Store, before appspec.Spec, next *rootnode.Root) error {
 	if before.ID == "" {
 		return nil
 	}
@@ -176,7 +177,7 @@ func compareDraft(ctx context.Context, c *client.Client, s *store.Store, d packe
 }
 
 // earlierOverrides returns the overrides that an instance's current pack was made with.
-func earlierOverrides(ctx context.Context, c *client.Client, s *store.Store, spec appspec.Spec, next *store.Root) (packer.Overrides, error) {
+func earlierOverrides(ctx context.Context, c *client.Client, s *store.Store, spec appspec.Spec, next *rootnode.Root) (packer.Overrides, error) {
 	if present := c.FindRoot(ctx, s, spec.Pack); present != nil {
 		return packer.RecordedOverrides(present.Run)
 	}
@@ -193,7 +194,7 @@ func earlierOverrides(ctx context.Context, c *client.Client, s *store.Store, spe
 
 // warnLostSettings warns about settings that the next pack drops although the user did not ask for
 // it.
-func warnLostSettings(ctx context.Context, name string, present, next *store.Root, o Request) {
+func warnLostSettings(ctx context.Context, name string, present, next *rootnode.Root, o Request) {
 	if o.Reset {
 		return
 	}

@@ -9,12 +9,12 @@ import (
 	"github.com/formthefog/formation/cmd/internal/protocol/api"
 	"github.com/formthefog/formation/cmd/internal/protocol/text/usererr"
 	"github.com/formthefog/formation/crdt/appspec"
-	"github.com/formthefog/formation/store"
+	"github.com/formthefog/formation/store/rootnode"
 )
 
 // defaultReplicas applies when neither the request nor the pack sets the number. Two replicas that store anything would
 // have two separate sets of data.
-func defaultReplicas(root *store.Root) int {
+func defaultReplicas(root *rootnode.Root) int {
 	if storesNothing(root) {
 		return 2
 	}
@@ -22,7 +22,7 @@ func defaultReplicas(root *store.Root) int {
 }
 
 // storesNothing reports whether the owner gives up all that a pack's programs write.
-func storesNothing(root *store.Root) bool {
+func storesNothing(root *rootnode.Root) bool {
 	return len(root.Run.Volumes) == 0 && (root.Run.IsEphemeral() || client.IsLocked(root))
 }
 

@@ -33,7 +33,7 @@ import (
 	"github.com/formthefog/formation/crdt/variable"
 	"github.com/formthefog/formation/internal/fence"
 	"github.com/formthefog/formation/internal/idle"
-	"github.com/formthefog/formation/store"
+	"github.com/formthefog/formation/store/rootnode"
 	storerun "github.com/formthefog/formation/store/run"
 )
 
@@ -156,7 +156,7 @@ func ParseEdits(flag string, list []string) (client.Edits, error) {
 
 // release writes the pack and the settings into a spec. An update keeps the settings that it does
 // not mention.
-func (r Request) release(s *appspec.Spec, id cid.Cid, root *store.Root, update bool) {
+func (r Request) release(s *appspec.Spec, id cid.Cid, root *rootnode.Root, update bool) {
 	jobspec.Replace(s, r.chooseJobs(s, root))
 	s.Pack = id.String() // so the jobs stay
 	edit.SetSpecPack(s, id, root)

@@ -16,7 +16,7 @@ import (
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/nodelabel"
-	"github.com/formthefog/formation/store"
+	"github.com/formthefog/formation/store/rootnode"
 	storerun "github.com/formthefog/formation/store/run"
 )
 
@@ -35,7 +35,7 @@ func TestOnlyAnEphemeralAppDefaultsToTwoReplicas(t *testing.T) {
 		{volumes: 1, flag: 2, want: 2},
 		{volumes: 1, running: 2, want: 2}, // an update removes no replica
 	} {
-		var root store.Root
+		var root rootnode.Root
 		root.Run.Replicas, root.Run.Volumes = c.formfile, make([]storerun.Volume, c.volumes)
 		root.Run.Ephemeral = c.ephemeral
 		spec := appspec.Spec{Policy: appspec.Policy{Replicas: c.running}}
@@ -54,7 +54,7 @@ func TestShipOverridesCanBeRemoved(t *testing.T) {
 		must(t, err)
 		return e
 	}
-	id, root := cid.MustParse(clienttest.SomePack), &store.Root{Run: store.RunConfig{VCPU: 1, Replicas: 3}}
+	id, root := cid.MustParse(clienttest.SomePack), &rootnode.Root{Run: rootnode.RunConfig{VCPU: 1, Replicas: 3}}
 	var s appspec.Spec
 	first := Request{Settings: Settings{Env: read("--env", "A=1", "B=2"), Labels: read("--label", "zone=a"), SSHKeys: []string{"own", "mate"}, Replicas: 5}}
 	first.release(&s, id, root, false)
@@ -88,7 +88,7 @@ func TestAShipReplacesOnlyAnEqualAddedJobAndARollbackReturnsIt(t *testing.T) {
 	c := n.Dial()
 	must(t, n.State.SetNode(t.Context(), crdt.Node{Addrs: n.Addrs, Labels: map[string]string{nodelabel.Features: nodelabel.OwnFeatures}}))
 	first, second := clienttest.PutPack(t, c, "a"), clienttest.PutPack(t, c, "b")
-	var built store.Root
+	var built rootnode.Root
 	built.Run.Jobs = []storerun.Job{{Name: "dump", Cron: "@hourly", Command: []string{"true"}}}
 	own := appspec.Job{Cron: "@daily", Command: []string{"pg_dumpall"}}
 	before := appspec.Spec{
@@ -111,9 +111,9 @@ func TestAShipReplacesOnlyAnEqualAddedJobAndARollbackReturnsIt(t *testing.T) {
 	delete(shipped.Jobs, "removed")
 	for how, goBack := range map[string]func(*appspec.Spec){
 		"by the nodes":   func(s *appspec.Spec) { *s, _ = s.Previous() },
-		"with the disks": func(s *appspec.Spec) { edit.SetSpecPack(s, first, &store.Root{}) },
+		"with the disks": func(s *appspec.Spec) { edit.SetSpecPack(s, first, &rootnode.Root{}) },
 		"with empty disks": func(s *appspec.Spec) {
-			Request{Pack: first, Intent: ForRollback(nil)}.release(s, first, &store.Root{}, true)
+			Request{Pack: first, Intent: ForRollback(nil)}.release(s, first, &rootnode.Root{}, true)
 		},
 	} {
 		s := shipped

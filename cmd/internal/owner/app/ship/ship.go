@@ -33,6 +33,7 @@ import (
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/internal/fence"
 	"github.com/formthefog/formation/store"
+	"github.com/formthefog/formation/store/rootnode"
 )
 
 // Request says what to run. Only Pack or Draft is required.
@@ -115,7 +116,7 @@ type Plan struct {
 	Before, After appspec.Spec
 	Serving       appspec.Spec // Before, or the previous release if the nodes have undone Before
 	Pack          cid.Cid
-	Root          *store.Root
+	Root          *rootnode.Root
 	ReplacesDisk  bool     // replicas that have data start with empty disks; the old ones are set aside
 	Secrets       []string // the names of those that are set to a new value or removed
 	// LeftVolumes are folders that are no longer volumes. CoveredFolders become volumes, over a kept disk that has
@@ -156,7 +157,7 @@ func (p *Plan) Shipped() *await.Shipped {
 }
 
 // startPeriodOf adds up the times that a pack's programs may take to start.
-func startPeriodOf(root *store.Root) time.Duration {
+func startPeriodOf(root *rootnode.Root) time.Duration {
 	sum := time.Duration(root.Run.StartPeriod)
 	for _, s := range root.Run.Services {
 		sum += time.Duration(s.Run.StartPeriod)

@@ -28,6 +28,7 @@ import (
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/internal/testing/testtier"
 	"github.com/formthefog/formation/store"
+	"github.com/formthefog/formation/store/rootnode"
 )
 
 func TestPlanSaysWhatApplyDoes(t *testing.T) {
@@ -172,7 +173,7 @@ func TestRecordOfTheSourceAloneIsNoNewRelease(t *testing.T) {
 	must(t, c.WithStore(t.Context(), func(s *store.Store) error {
 		root, err := s.Pack(t.Context(), old)
 		must(t, err)
-		root.Source = &store.SourceRecord{Digest: make([]byte, 32)}
+		root.Source = &rootnode.SourceRecord{Digest: make([]byte, 32)}
 		next, err := s.PutPack(t.Context(), *root, clienttest.OwnerKey)
 		must(t, err)
 		got, err := packs.Compare(t.Context(), c, s, old.String(), next, root)

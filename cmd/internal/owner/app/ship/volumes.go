@@ -13,7 +13,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/protocol/text/progress"
 	"github.com/formthefog/formation/cmd/internal/protocol/text/usererr"
 	"github.com/formthefog/formation/internal/lists"
-	"github.com/formthefog/formation/store"
+	"github.com/formthefog/formation/store/rootnode"
 	storerun "github.com/formthefog/formation/store/run"
 )
 
@@ -46,7 +46,7 @@ func (pl *planner) checkLeftVolumes(ctx context.Context) error {
 }
 
 // findAccidents returns those of the left volumes that the owner has not given up.
-func (pl *planner) findAccidents(ctx context.Context, present *store.Root, left []storerun.Volume) (accidents []storerun.Volume, err error) {
+func (pl *planner) findAccidents(ctx context.Context, present *rootnode.Root, left []storerun.Volume) (accidents []storerun.Volume, err error) {
 	r, next := pl.request, pl.plan.Root
 	if r.continuesHistory() {
 		return nil, nil
@@ -77,7 +77,7 @@ func (pl *planner) findAccidents(ctx context.Context, present *store.Root, left 
 	return append(accidents, lists.Filter(inFileOrImage, func(v storerun.Volume) bool { return slices.Contains(inherited, v.Path) })...), ctx.Err()
 }
 
-func (pl *planner) refuseLeftVolumes(present *store.Root, left []storerun.Volume) error {
+func (pl *planner) refuseLeftVolumes(present *rootnode.Root, left []storerun.Volume) error {
 	instead := ""
 	if added := appinfo.MissingFrom(PathsOf(pl.plan.Root.Run.Volumes), PathsOf(present.Run.Volumes)); len(added) > 0 {
 		instead = ", and has one at " + strings.Join(added, ", ")

@@ -30,6 +30,7 @@ import (
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/fogvm/guestwire"
 	"github.com/formthefog/formation/store"
+	"github.com/formthefog/formation/store/rootnode"
 	storerun "github.com/formthefog/formation/store/run"
 )
 
@@ -160,7 +161,7 @@ func attemptBuilder(ctx context.Context, c *client.Client, s *store.Store, site 
 
 // signBuilder signs the builder's pack, sends it to the node, and signs the instance.
 func signBuilder(ctx context.Context, c *client.Client, s *store.Store, au *crdt.Author, where builderPlace, base cid.Cid) (t signedTask, err error) {
-	pack, err := packs.NewPacker(c, s).Sign(ctx, store.Root{Name: "formation-builder", Base: base, Run: store.RunConfig{
+	pack, err := packs.NewPacker(c, s).Sign(ctx, rootnode.Root{Name: "formation-builder", Base: base, Run: rootnode.RunConfig{
 		VCPU: 1, MemoryBytes: minBuilderMemory, DiskBytes: builderDisk, Workdir: "/", Init: guestwire.InitAgent,
 		Settings: storerun.Settings{Volumes: []storerun.Volume{{Path: builderCache, Bytes: where.size.Disk}}},
 	}})

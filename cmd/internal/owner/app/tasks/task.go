@@ -29,6 +29,7 @@ import (
 	"github.com/formthefog/formation/fogvm/guestwire"
 	"github.com/formthefog/formation/internal/codes"
 	"github.com/formthefog/formation/store"
+	"github.com/formthefog/formation/store/rootnode"
 )
 
 // KindTask marks the events about a task's VM.
@@ -48,7 +49,7 @@ type Request struct {
 type taskRequest struct {
 	Request
 	pack  cid.Cid
-	root  *store.Root         // nil means the instance's own pack
+	root  *rootnode.Root      // nil means the instance's own pack
 	prove func(*appspec.Spec) // with root; see ship.ProvePack
 	hosts hosting.Choice
 }

@@ -11,6 +11,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/protocol/text/progress"
 	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/store"
+	"github.com/formthefog/formation/store/rootnode"
 	storerun "github.com/formthefog/formation/store/run"
 )
 
@@ -21,7 +22,7 @@ import (
 const WhatALockForbids = "no exec, SSH, forwarding, tasks or logs, not even for its owner"
 
 // LearnLock remembers whether a pack of an instance is locked.
-func (c *Client) LearnLock(ctx context.Context, s appspec.Spec, pack string, root *store.Root) {
+func (c *Client) LearnLock(ctx context.Context, s appspec.Spec, pack string, root *rootnode.Root) {
 	_, isTask := appinfo.TaskOf(s.Env, s.Labels)
 	if s.IsConfidential() && root != nil {
 		c.remember(ctx, s.Owner, s.ID, !isTask && c.IsOwn(s.Owner), func(r *grant.Record) { r.LearnLock(pack, IsLocked(root)) })
@@ -140,6 +141,6 @@ func (c *Client) NoteNewPack(ctx context.Context, before appspec.Spec) {
 }
 
 // IsLocked reports whether a pack shuts its owner out. root may be nil.
-func IsLocked(root *store.Root) bool {
+func IsLocked(root *rootnode.Root) bool {
 	return root != nil && root.Run.Confidential == storerun.ConfidentialLocked
 }

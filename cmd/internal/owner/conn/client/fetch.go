@@ -17,6 +17,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/protocol/text/progress"
 	"github.com/formthefog/formation/cmd/internal/protocol/text/usererr"
 	"github.com/formthefog/formation/store"
+	"github.com/formthefog/formation/store/rootnode"
 )
 
 // FetchPack downloads a pack or base into s. It asks the entry node, the nodes that advertise the
@@ -81,7 +82,7 @@ const rootTimeout = 10 * time.Second
 
 // ReadRoot reads the root block id, which belongs to the pack of or to its base. It tries the local
 // store first, then the nodes that have the pack.
-func (c *Client) ReadRoot(ctx context.Context, s *store.Store, id, of cid.Cid) (*store.Root, *store.Base, error) {
+func (c *Client) ReadRoot(ctx context.Context, s *store.Store, id, of cid.Cid) (*rootnode.Root, *rootnode.Base, error) {
 	if pack, err := s.Pack(ctx, id); err == nil {
 		return pack, nil, nil
 	} else if base, err := s.Base(ctx, id); err == nil {
@@ -126,7 +127,7 @@ func (c *Client) ReadRoot(ctx context.Context, s *store.Store, id, of cid.Cid) (
 }
 
 // ReadPackRoot is ReadRoot for a pack's CID in text form. It returns nil for a base.
-func (c *Client) ReadPackRoot(ctx context.Context, s *store.Store, pack string) (*store.Root, error) {
+func (c *Client) ReadPackRoot(ctx context.Context, s *store.Store, pack string) (*rootnode.Root, error) {
 	id, err := cid.Decode(pack)
 	if err != nil {
 		return nil, err
@@ -136,7 +137,7 @@ func (c *Client) ReadPackRoot(ctx context.Context, s *store.Store, pack string) 
 }
 
 // FindRoot returns a pack's root from s or the swarm, or nil if it is unavailable.
-func (c *Client) FindRoot(ctx context.Context, s *store.Store, pack string) *store.Root {
+func (c *Client) FindRoot(ctx context.Context, s *store.Store, pack string) *rootnode.Root {
 	root, err := c.ReadPackRoot(ctx, s, pack)
 	if err != nil {
 		c.cfg.Logger.Debug("cannot read a pack's root", "pack", pack, "err", err)

@@ -16,11 +16,12 @@ import (
 	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/reach"
 	"github.com/formthefog/formation/store"
+	"github.com/formthefog/formation/store/rootnode"
 )
 
 // EarlierPackChange returns the change to a spec that restores an earlier pack with its settings.
 // Settings that the owner made outside the pack stay.
-func EarlierPackChange(ctx context.Context, c *client.Client, s *store.Store, i api.Instance, pack string, root *store.Root) (func(*appspec.Spec), error) {
+func EarlierPackChange(ctx context.Context, c *client.Client, s *store.Store, i api.Instance, pack string, root *rootnode.Root) (func(*appspec.Spec), error) {
 	voters, err := hosting.ChooseVoters(ctx, c, hosting.Voters{}, root.Run.Partition, hosting.PlacementOf(i))
 	if err = cmp.Or(err, RefuseOpenedPort(ctx, c, i, pack)); err != nil {
 		return nil, err
@@ -34,7 +35,7 @@ func EarlierPackChange(ctx context.Context, c *client.Client, s *store.Store, i 
 
 // ReplicasWithEarlierPack returns the number of replicas that root asks for. If the present number differs from
 // the present pack's, the owner chose it, and it stays. So does a single replica with data.
-func ReplicasWithEarlierPack(ctx context.Context, c *client.Client, s *store.Store, i api.Instance, root *store.Root) int {
+func ReplicasWithEarlierPack(ctx context.Context, c *client.Client, s *store.Store, i api.Instance, root *rootnode.Root) int {
 	splitsData := i.Desired.Replicas == 1 && slices.ContainsFunc(i.Replicas, func(r api.Replica) bool { return appinfo.KeepsData(i, r) || appinfo.MayHaveData(r) })
 	if now := c.FindRoot(ctx, s, i.Pack); root.Run.Replicas > 0 && now != nil && now.Run.Replicas == i.Desired.Replicas && !splitsData {
 		return root.Run.Replicas

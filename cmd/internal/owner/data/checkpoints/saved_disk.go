@@ -23,6 +23,7 @@ import (
 	"github.com/formthefog/formation/internal/codes"
 	"github.com/formthefog/formation/internal/lists"
 	"github.com/formthefog/formation/store"
+	"github.com/formthefog/formation/store/rootnode"
 )
 
 // The checkpoint or backup of a replica includes its disk. A guest fits that disk to the pack that it runs. This file
@@ -213,7 +214,7 @@ func PlanDiskReturn(ctx context.Context, c *client.Client, i api.Instance, r api
 
 // keepUpgrade returns an earlier pack on the base of the present one, so that a restore that undoes commits does not
 // undo form upgrade too. The data matters more, so a failure leaves the earlier pack.
-func keepUpgrade(ctx context.Context, c *client.Client, s *store.Store, spec appspec.Spec, earlier string, root store.Root) string {
+func keepUpgrade(ctx context.Context, c *client.Client, s *store.Store, spec appspec.Spec, earlier string, root rootnode.Root) string {
 	now := c.FindRoot(ctx, s, spec.Pack)
 	if now == nil || now.Base == root.Base || root.Run.Confidential != "" { // a confidential guest gets its key only for granted packs
 		return earlier

@@ -33,6 +33,7 @@ import (
 	"github.com/formthefog/formation/fogvm/build"
 	"github.com/formthefog/formation/fogvm/guestwire"
 	"github.com/formthefog/formation/store"
+	"github.com/formthefog/formation/store/rootnode"
 )
 
 // Request names the replica whose changes become a pack.
@@ -112,7 +113,7 @@ func Run(ctx context.Context, c *client.Client, r Request) (id cid.Cid, err erro
 	if err != nil {
 		return cid.Undef, err
 	}
-	var root *store.Root
+	var root *rootnode.Root
 	err = c.WithStore(ctx, func(s *store.Store) (err error) {
 		if id, err = commitChanges(ctx, c, s, r, parent); err == nil {
 			if root, err = s.Pack(ctx, id); err == nil {
@@ -143,7 +144,7 @@ func Preview(ctx context.Context, c *client.Client, r Request) (found Changes, e
 	if err != nil {
 		return found, err
 	}
-	var root *store.Root
+	var root *rootnode.Root
 	var files build.ChangedFiles
 	list := []ChangedFile{}
 	err = c.WithStore(ctx, func(s *store.Store) error {
@@ -190,7 +191,7 @@ func findParent(ctx context.Context, c *client.Client, i api.Instance, h client.
 	return parent, c.RequireGrantedPack(ctx, i.ID, parent)
 }
 
-func checkLayerLimit(i api.Instance, root *store.Root) error {
+func checkLayerLimit(i api.Instance, root *rootnode.Root) error {
 	const baseLayers = 2 // the modules and the root file system
 	if len(root.Layers) < guestwire.MaxLowers-baseLayers {
 		return nil
@@ -307,7 +308,7 @@ func commitChanges(ctx context.Context, c *client.Client, s *store.Store, opts R
 	if o.Squash, err = p.LayerWriter(); err != nil {
 		return cid.Undef, err
 	}
-	o.Finish = func(next *store.RunConfig) (bool, error) {
+	o.Finish = func(next *rootnode.RunConfig) (bool, error) {
 		changed, err := filter.finish(&next.Settings)
 		if err != nil {
 			return false, err

@@ -21,10 +21,11 @@ import (
 	"github.com/formthefog/formation/fogvm/build"
 	"github.com/formthefog/formation/fogvm/guestwire"
 	"github.com/formthefog/formation/store"
+	"github.com/formthefog/formation/store/rootnode"
 )
 
 // listCommittedLayers returns the images of the layers that commits have added to a pack, the topmost first.
-func listCommittedLayers(ctx context.Context, c *client.Client, s *store.Store, pack string, root *store.Root) (images []string, err error) {
+func listCommittedLayers(ctx context.Context, c *client.Client, s *store.Store, pack string, root *rootnode.Root) (images []string, err error) {
 	if root.Parent == nil {
 		return nil, nil
 	}
@@ -43,7 +44,7 @@ func listCommittedLayers(ctx context.Context, c *client.Client, s *store.Store, 
 
 // noteOwnLayer tells the replica that the top layer of a pack has come from its disk. The release then leaves that disk
 // as it is, also where the app has written since the reading.
-func noteOwnLayer(ctx context.Context, c *client.Client, s *store.Store, r Request, root *store.Root) error {
+func noteOwnLayer(ctx context.Context, c *client.Client, s *store.Store, r Request, root *rootnode.Root) error {
 	if root.Run.IsEphemeral() {
 		return nil
 	}
@@ -63,7 +64,7 @@ func noteOwnLayer(ctx context.Context, c *client.Client, s *store.Store, r Reque
 }
 
 // refuseConflicts fails if another replica has data at a path that the commit changes.
-func refuseConflicts(ctx context.Context, c *client.Client, r Request, root *store.Root, files build.ChangedFiles) error {
+func refuseConflicts(ctx context.Context, c *client.Client, r Request, root *rootnode.Root, files build.ChangedFiles) error {
 	i := r.Instance
 	if r.KeepDisk || r.Replica.Slot < 0 || root.Run.IsEphemeral() {
 		return nil

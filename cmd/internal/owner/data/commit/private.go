@@ -24,7 +24,7 @@ import (
 	"github.com/formthefog/formation/fogvm/build"
 	"github.com/formthefog/formation/fogvm/guestwire"
 	"github.com/formthefog/formation/fogvm/guestwire/hostsfile"
-	"github.com/formthefog/formation/store"
+	"github.com/formthefog/formation/store/rootnode"
 	storerun "github.com/formthefog/formation/store/run"
 )
 
@@ -49,7 +49,7 @@ func newCommitFilter(c *client.Client, r Request) (*commitFilter, error) {
 		private: build.PrivateFiles{Include: r.Include, MaxBytes: storerun.MaxPrivateBytes / 2}}, err
 }
 
-func (f *commitFilter) changes(root *store.Root) build.Changes {
+func (f *commitFilter) changes(root *rootnode.Root) build.Changes {
 	c := build.Changes{IsGuestFile: guestwire.IsWrittenByAgent, Private: &f.private, OnGuestFile: func(name string, content []byte) { f.own[name] = string(content) }}
 	for _, u := range root.Run.Users {
 		c.Logins = append(c.Logins, u.Name)

@@ -28,6 +28,7 @@ import (
 	"github.com/formthefog/formation/fogvm/confidential/custody"
 	"github.com/formthefog/formation/internal/lists"
 	"github.com/formthefog/formation/store"
+	"github.com/formthefog/formation/store/rootnode"
 )
 
 // A restore hands the key of its source's disks to the guests of its target. Anybody can write a backup for an owner,
@@ -95,7 +96,7 @@ func verifyDeletedSource(ctx context.Context, c *client.Client, p *Plan, h clien
 	if at := slices.IndexFunc(records, func(r grant.Record) bool { return r.ID == id }); at >= 0 {
 		record = records[at]
 	}
-	var root *store.Root
+	var root *rootnode.Root
 	isAtHand := false
 	if err := c.WithStore(ctx, func(s *store.Store) error {
 		if pack, err := cid.Decode(p.Source.Pack); err == nil {

@@ -24,6 +24,7 @@ import (
 	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/internal/lists"
 	"github.com/formthefog/formation/store"
+	"github.com/formthefog/formation/store/rootnode"
 )
 
 // DiskRestoreRequest names a disk that was set aside.
@@ -192,7 +193,7 @@ func signDiskRestore(ctx context.Context, c *client.Client, s *store.Store, o Di
 	}
 	change, handed, volumes := func(*appspec.Spec) {}, false, uint64(0)
 	if pack != i.Pack {
-		var root *store.Root
+		var root *rootnode.Root
 		if root, handed, err = findPack(ctx, c, s, i, back, pack); err != nil {
 			return "", "", err
 		}
@@ -247,7 +248,7 @@ func packOfDisk(i api.Instance, back []client.NodeDisk) (string, error) {
 
 // findPack reads the root of a pack that is being restored. If the nodes with the disks lack the
 // pack and the local store has it, findPack sends it and reports handed.
-func findPack(ctx context.Context, c *client.Client, s *store.Store, i api.Instance, back []client.NodeDisk, pack string) (root *store.Root, handed bool, err error) {
+func findPack(ctx context.Context, c *client.Client, s *store.Store, i api.Instance, back []client.NodeDisk, pack string) (root *rootnode.Root, handed bool, err error) {
 	id, err := cid.Decode(pack)
 	if err != nil {
 		return nil, false, fmt.Errorf("the pack of disk %s: %w", back[0].Name, err)
@@ -289,7 +290,7 @@ func lostPackError(i api.Instance, disk, pack string, cause error) error {
 }
 
 // listLeftVolumes returns the volumes of the release that serves which root lacks.
-func listLeftVolumes(ctx context.Context, c *client.Client, s *store.Store, i api.Instance, root *store.Root) []string {
+func listLeftVolumes(ctx context.Context, c *client.Client, s *store.Store, i api.Instance, root *rootnode.Root) []string {
 	now := c.FindRoot(ctx, s, appinfo.ServingPack(i))
 	if now == nil {
 		return nil

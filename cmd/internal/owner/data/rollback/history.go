@@ -15,6 +15,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/protocol/appinfo"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/store"
+	"github.com/formthefog/formation/store/rootnode"
 )
 
 // HistoryEntry is one pack in an instance's history.
@@ -129,7 +130,7 @@ func addOtherCommits(ctx context.Context, c *client.Client, s *store.Store, i ap
 func commitAncestors(ctx context.Context, s *store.Store, pack string) (out []string) {
 	id, err := cid.Decode(pack)
 	for err == nil && len(out) < packs.MaxHistory {
-		var root *store.Root
+		var root *rootnode.Root
 		if root, err = s.Pack(ctx, id); err != nil || root.Parent == nil {
 			break
 		}

@@ -17,6 +17,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/protocol/text/usererr"
 	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/store"
+	"github.com/formthefog/formation/store/rootnode"
 )
 
 // The values of Step.Disks.
@@ -186,7 +187,7 @@ func Releases(ctx context.Context, c *client.Client, i api.Instance) (list []Rel
 func DiffPacks(ctx context.Context, c *client.Client, from, to string) (d packer.Diff, err error) {
 	err = c.WithStore(ctx, func(s *store.Store) error {
 		var ids [2]cid.Cid
-		var roots [2]*store.Root
+		var roots [2]*rootnode.Root
 		hasBoth := true
 		for n, pack := range []string{from, to} {
 			if ids[n], err = cid.Decode(pack); err != nil {

@@ -38,6 +38,7 @@ import (
 	"github.com/formthefog/formation/internal/domain"
 	"github.com/formthefog/formation/internal/lists"
 	"github.com/formthefog/formation/store"
+	"github.com/formthefog/formation/store/rootnode"
 	storerun "github.com/formthefog/formation/store/run"
 )
 
@@ -315,7 +316,7 @@ func checkReturnFits(st *edit.State, r crdt.Record, trusted, next appspec.Spec) 
 }
 
 // findReleasePack reads the root of a release's pack, and notes whether this machine must send the pack.
-func findReleasePack(ctx context.Context, c *client.Client, s *store.Store, p *ReleasePlan, st *edit.State, r crdt.Record) (*store.Root, error) {
+func findReleasePack(ctx context.Context, c *client.Client, s *store.Store, p *ReleasePlan, st *edit.State, r crdt.Record) (*rootnode.Root, error) {
 	id, err := cid.Decode(p.Pack)
 	if err != nil {
 		return nil, fmt.Errorf("the pack of release %d: %w", r.Number, err)
@@ -343,7 +344,7 @@ func findReleasePack(ctx context.Context, c *client.Client, s *store.Store, p *R
 
 // chooseReturnDisk gives next the disk of its release if the replicas' nodes still have that disk. Otherwise it
 // chooses as a ship does.
-func chooseReturnDisk(ctx context.Context, c *client.Client, s *store.Store, p *ReleasePlan, st *edit.State, next *appspec.Spec, root *store.Root, disks client.DiskSurvey) error {
+func chooseReturnDisk(ctx context.Context, c *client.Client, s *store.Store, p *ReleasePlan, st *edit.State, next *appspec.Spec, root *rootnode.Root, disks client.DiskSurvey) error {
 	i, present, name := st.Instance, st.Serving.OrLatest(st.Spec), release.DiskOf(*next)
 	files, err := packs.Compare(ctx, c, s, present.Pack, cid.MustParse(p.Pack), root)
 	if err != nil {

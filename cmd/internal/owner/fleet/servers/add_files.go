@@ -23,6 +23,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/protocol/text/usererr"
 	"github.com/formthefog/formation/store"
 	"github.com/formthefog/formation/store/formfile"
+	"github.com/formthefog/formation/store/rootnode"
 )
 
 // packageHead is how much of a package the server needs to read its control files, in bytes.
@@ -165,7 +166,7 @@ func (p *AddPlan) importBase(ctx context.Context) (id cid.Cid, err error) {
 	return id, err
 }
 
-func (p *AddPlan) importBaseFile(ctx context.Context, s *store.Store, path string) (id cid.Cid, b *store.Base, err error) {
+func (p *AddPlan) importBaseFile(ctx context.Context, s *store.Store, path string) (id cid.Cid, b *rootnode.Base, err error) {
 	defer progress.Start(ctx, KindServer, "checking the base").Done()
 	file, err := os.Open(path)
 	if err != nil {

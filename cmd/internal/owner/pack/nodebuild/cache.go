@@ -21,6 +21,7 @@ import (
 
 	"github.com/formthefog/formation/fogvm/build"
 	"github.com/formthefog/formation/store"
+	"github.com/formthefog/formation/store/rootnode"
 )
 
 // cache is the builder's folder. The time of a blob tells when it was last used.
@@ -30,7 +31,7 @@ func (c cache) blobsDir() string { return filepath.Join(c.dir, "blobs") }
 func (c cache) stepsDir() string { return filepath.Join(c.dir, "steps") }
 func (c cache) workDir() string  { return filepath.Join(c.dir, "work") }
 
-func (c cache) blobPath(sum store.Digest) string {
+func (c cache) blobPath(sum rootnode.Digest) string {
 	return filepath.Join(c.blobsDir(), hex.EncodeToString(sum))
 }
 
@@ -142,30 +143,30 @@ func (c cache) writeFile(name string, b blob) error {
 // form does that when it verifies them.
 type jobStore struct {
 	cache
-	rootfs store.Entry
+	rootfs rootnode.Entry
 }
 
-func (s jobStore) Base(context.Context, cid.Cid) (*store.Base, error) {
-	return &store.Base{Rootfs: s.rootfs}, nil
+func (s jobStore) Base(context.Context, cid.Cid) (*rootnode.Base, error) {
+	return &rootnode.Base{Rootfs: s.rootfs}, nil
 }
 
-func (s jobStore) Path(e store.Entry) (string, error) {
+func (s jobStore) Path(e rootnode.Entry) (string, error) {
 	if !s.has(blobOf(e)) {
 		return "", store.ErrNotFound
 	}
 	return s.blobPath(e.SHA256), nil
 }
 
-func (s jobStore) AddImage(_ context.Context, name, kind, format string) (store.Entry, error) {
+func (s jobStore) AddImage(_ context.Context, name, kind, format string) (rootnode.Entry, error) {
 	b, err := hashFile(io.Discard, name, maxImage)
 	if err != nil {
-		return store.Entry{}, err
+		return rootnode.Entry{}, err
 	}
 	hash, err := multihash.Encode(b.SHA256, multihash.SHA2_256)
 	if err == nil {
 		err = moveSynced(name, s.blobPath(b.SHA256))
 	}
-	return store.Entry{Kind: kind, Format: format, Root: cid.NewCidV1(cid.Raw, hash), Size: b.Size, SHA256: b.SHA256}, err
+	return rootnode.Entry{Kind: kind, Format: format, Root: cid.NewCidV1(cid.Raw, hash), Size: b.Size, SHA256: b.SHA256}, err
 }
 
 func moveSynced(from, to string) error {
@@ -179,19 +180,19 @@ func moveSynced(from, to string) error {
 	return os.Rename(from, to)
 }
 
-func (jobStore) PutPack(context.Context, store.Root, ed25519.PrivateKey) (cid.Cid, error) {
+func (jobStore) PutPack(context.Context, rootnode.Root, ed25519.PrivateKey) (cid.Cid, error) {
 	return cid.Undef, errors.New("a builder signs nothing")
 }
 
-func packagesName(install store.Digest) string {
+func packagesName(install rootnode.Digest) string {
 	return fmt.Sprintf("packages-%x.json", []byte(install))
 }
 
-func (s jobStore) KeepPackages(install store.Digest, e store.Entry) error {
+func (s jobStore) KeepPackages(install rootnode.Digest, e rootnode.Entry) error {
 	return memory{dir: s.blobsDir()}.write(packagesName(install), e)
 }
 
-func (s jobStore) KeptPackages(install store.Digest) (e store.Entry, err error) {
+func (s jobStore) KeptPackages(install rootnode.Digest) (e rootnode.Entry, err error) {
 	if !(memory{dir: s.blobsDir()}).read(packagesName(install), &e) || !s.has(blobOf(e)) {
 		return e, store.ErrNotFound
 	}

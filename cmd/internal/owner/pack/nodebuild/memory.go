@@ -16,6 +16,7 @@ import (
 	"github.com/formthefog/formation/internal/jsonfile"
 	"github.com/formthefog/formation/store"
 	"github.com/formthefog/formation/store/formfile"
+	"github.com/formthefog/formation/store/rootnode"
 )
 
 // memory has the results of earlier jobs, and the entries of their images. A record that cannot be read,
@@ -121,16 +122,16 @@ func (m memory) keepResult(r request, built *build.Built) error {
 	return nil
 }
 
-func imageName(sum store.Digest) string { return fmt.Sprintf("image-%x.json", []byte(sum)) }
+func imageName(sum rootnode.Digest) string { return fmt.Sprintf("image-%x.json", []byte(sum)) }
 
-func (m memory) recallImage(sum store.Digest) (e store.Entry, ok bool) {
+func (m memory) recallImage(sum rootnode.Digest) (e rootnode.Entry, ok bool) {
 	ok = m.read(imageName(sum), &e) && !m.lacks(e)
 	return e, ok
 }
 
-func (m memory) keepImage(e store.Entry) error { return m.write(imageName(e.SHA256), e) }
+func (m memory) keepImage(e rootnode.Entry) error { return m.write(imageName(e.SHA256), e) }
 
-func (m memory) lacks(e store.Entry) bool {
+func (m memory) lacks(e rootnode.Entry) bool {
 	_, err := m.store.Path(e)
 	return err != nil
 }

@@ -18,7 +18,7 @@ import (
 
 	"github.com/formthefog/formation/fogvm/build"
 	"github.com/formthefog/formation/fogvm/build/squashfs"
-	"github.com/formthefog/formation/store"
+	"github.com/formthefog/formation/store/rootnode"
 )
 
 // serveWord is the first argument of a builder.
@@ -207,7 +207,7 @@ func (s *server) execute(ctx context.Context, r *request, o build.Options) (_ *o
 		return nil, err
 	}
 	if r.Rebuild {
-		o.Rebuild = &store.Root{}
+		o.Rebuild = &rootnode.Root{}
 	}
 	for _, step := range f.ZeroModes {
 		f.File.Steps[step].Copy.Chmod = new(uint32)
@@ -242,5 +242,5 @@ func (s *server) squash(ctx context.Context, job *squashJob, name string) (*outc
 		return nil, err
 	}
 	e, err := jobStore{cache: s.cache}.AddImage(ctx, name, "layer", "squashfs")
-	return &outcome{Built: build.Built{Layers: []store.Entry{e}}}, err
+	return &outcome{Built: build.Built{Layers: []rootnode.Entry{e}}}, err
 }

@@ -17,6 +17,7 @@ import (
 	"github.com/formthefog/formation/fogvm/build/buildplan"
 	"github.com/formthefog/formation/store"
 	"github.com/formthefog/formation/store/formfile"
+	"github.com/formthefog/formation/store/rootnode"
 	"github.com/formthefog/formation/store/run"
 )
 
@@ -94,8 +95,8 @@ func (s *Session) start() error {
 type job struct {
 	request
 	sources []source
-	added   map[string]bool // by SHA-256
-	images  []store.Entry   // of the store, which the result may contain
+	added   map[string]bool  // by SHA-256
+	images  []rootnode.Entry // of the store, which the result may contain
 }
 
 func (j *job) addBlob(b blob, from source) {
@@ -108,7 +109,7 @@ func (j *job) addBlob(b blob, from source) {
 	}
 }
 
-func (j *job) addImages(s *store.Store, images ...store.Entry) {
+func (j *job) addImages(s *store.Store, images ...rootnode.Entry) {
 	for _, e := range images {
 		j.images = append(j.images, e)
 		j.addBlob(blobOf(e), source{"the " + e.Kind + " " + e.Root.String(), func() (*os.File, error) {
@@ -282,8 +283,8 @@ func (s *Session) collect(ctx context.Context, l *link, j *job, out *outcome) (e
 	return nil
 }
 
-func (s *Session) fetchImage(ctx context.Context, l *link, j *job, claimed store.Entry, kind, format string) (e store.Entry, err error) {
-	if at := slices.IndexFunc(j.images, func(e store.Entry) bool { return e.Kind == kind && slices.Equal(e.SHA256, claimed.SHA256) }); at >= 0 {
+func (s *Session) fetchImage(ctx context.Context, l *link, j *job, claimed rootnode.Entry, kind, format string) (e rootnode.Entry, err error) {
+	if at := slices.IndexFunc(j.images, func(e rootnode.Entry) bool { return e.Kind == kind && slices.Equal(e.SHA256, claimed.SHA256) }); at >= 0 {
 		return j.images[at], nil
 	}
 	memory := memory{s.cfg.CacheDir, s.cfg.Store}

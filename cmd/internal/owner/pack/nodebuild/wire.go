@@ -12,8 +12,8 @@ import (
 
 	"github.com/formthefog/formation/fogvm/build"
 	"github.com/formthefog/formation/fogvm/build/lockfile"
-	"github.com/formthefog/formation/store"
 	"github.com/formthefog/formation/store/formfile"
+	"github.com/formthefog/formation/store/rootnode"
 )
 
 // The stream starts with lines from the builder: wantsProgram if its start script lacks the program, and
@@ -48,11 +48,11 @@ const (
 
 // A blob is a file that both ends name by its content.
 type blob struct {
-	SHA256 store.Digest
+	SHA256 rootnode.Digest
 	Size   int64
 }
 
-func blobOf(e store.Entry) blob { return blob{e.SHA256, e.Size} }
+func blobOf(e rootnode.Entry) blob { return blob{e.SHA256, e.Size} }
 
 // A request has one of Formfile, Image, Squash and Get.
 type request struct {
@@ -74,15 +74,15 @@ type formfileJob struct {
 	Path      string // as build.Options.Formfile
 	ZeroModes []int  // the steps with --chmod=0, whose pointer gob drops
 	BaseID    string
-	Rootfs    store.Entry // of the base
-	Image     []store.Entry
+	Rootfs    rootnode.Entry // of the base
+	Image     []rootnode.Entry
 	Lock      *lockfile.Lock `json:"-"`
 	Packages  []keptPackages `json:"-"`
 }
 
 type keptPackages struct {
-	Install store.Digest
-	Image   store.Entry
+	Install rootnode.Digest
+	Image   rootnode.Entry
 }
 
 type imageJob struct {
@@ -114,7 +114,7 @@ type outcome struct {
 // check bounds an outcome, and makes its texts fit for a terminal.
 func (o *outcome) check() error {
 	b := &o.Built
-	if len(b.Layers) > store.MaxLayers {
+	if len(b.Layers) > rootnode.MaxLayers {
 		return fmt.Errorf("%w: %d layers", errProtocol, len(b.Layers))
 	}
 	for _, e := range b.Layers {

@@ -9,7 +9,7 @@ import (
 
 	"github.com/formthefog/formation/cmd/internal/protocol/text/progress"
 	"github.com/formthefog/formation/fogvm/build/base"
-	"github.com/formthefog/formation/store"
+	"github.com/formthefog/formation/store/rootnode"
 )
 
 // buildBase runs the base's programs, so another architecture than this machine's needs qemu-user-static.
@@ -22,7 +22,7 @@ func (p *Packer) buildBase(ctx context.Context, o BaseRequest, arch string) (id 
 	if err := os.MkdirAll(cache, 0o700); err != nil {
 		return cid.Undef, fmt.Errorf("base: %w", err)
 	}
-	var parent *store.Base
+	var parent *rootnode.Base
 	var parentID cid.Cid
 	if o.Confidential {
 		if parentID, err = p.EnsureBase(ctx, o.Name); err != nil {

@@ -10,11 +10,11 @@ import (
 
 	"github.com/formthefog/formation/cmd/internal/protocol/text/progress"
 	"github.com/formthefog/formation/fogvm/build/image"
-	"github.com/formthefog/formation/store"
+	"github.com/formthefog/formation/store/rootnode"
 )
 
 // HasOwnersFile reports whether a Formfile or a Dockerfile has built a pack.
-func HasOwnersFile(root *store.Root) bool {
+func HasOwnersFile(root *rootnode.Root) bool {
 	return root.Source != nil || root.Run.Image == "" || strings.HasPrefix(root.Run.Image, dockerfileOrigin)
 }
 

@@ -18,6 +18,7 @@ import (
 	"github.com/formthefog/formation/fogvm/confidential/verity"
 	"github.com/formthefog/formation/store"
 	"github.com/formthefog/formation/store/formfile"
+	"github.com/formthefog/formation/store/rootnode"
 	storerun "github.com/formthefog/formation/store/run"
 )
 
@@ -26,7 +27,7 @@ const ConfidentialSuffix = "-confidential"
 
 // finishConfidential gives a confidential pack its base and the dm-verity roots of its layers. It
 // leaves other packs unchanged.
-func (p *Packer) finishConfidential(ctx context.Context, root *store.Root) (err error) {
+func (p *Packer) finishConfidential(ctx context.Context, root *rootnode.Root) (err error) {
 	switch cfg := root.Run; {
 	case cfg.Confidential == "":
 		return nil
@@ -52,7 +53,7 @@ func (p *Packer) finishConfidential(ctx context.Context, root *store.Root) (err 
 }
 
 // BaseToSign returns the base that Sign will give a pack.
-func (p *Packer) BaseToSign(ctx context.Context, root *store.Root) (_ *store.Base, err error) {
+func (p *Packer) BaseToSign(ctx context.Context, root *rootnode.Root) (_ *rootnode.Base, err error) {
 	id := root.Base
 	if root.Run.Confidential != "" {
 		if id, err = p.findConfidentialBase(ctx, root); err != nil {
@@ -62,7 +63,7 @@ func (p *Packer) BaseToSign(ctx context.Context, root *store.Root) (_ *store.Bas
 	return p.Store.Base(ctx, id)
 }
 
-func computeVerity(ctx context.Context, s *store.Store, image store.Entry) (store.Digest, error) {
+func computeVerity(ctx context.Context, s *store.Store, image rootnode.Entry) (rootnode.Digest, error) {
 	path, err := s.Path(image)
 	if err = errors.Join(err, ctx.Err()); err != nil {
 		return nil, err
@@ -75,7 +76,7 @@ var errStockFirmware = errors.New("the firmware of that base is not hardened, so
 var errOtherParent = errors.New("the base of that name was not derived from")
 
 // findConfidentialBase returns the confidential sibling of a pack's base, from the store, the swarm or the release.
-func (p *Packer) findConfidentialBase(ctx context.Context, root *store.Root) (cid.Cid, error) {
+func (p *Packer) findConfidentialBase(ctx context.Context, root *rootnode.Root) (cid.Cid, error) {
 	parent, err := p.Store.Base(ctx, root.Base)
 	switch {
 	case err == nil && base.HasStockFirmware(parent):
@@ -129,7 +130,7 @@ func (p *Packer) findConfidentialBase(ctx context.Context, root *store.Root) (ci
 
 // checkVerityRoots compares the dm-verity roots that a confidential pack and its base declare with their
 // images. A guest trusts only the roots, so a wrong one could stand for files that no rebuild has seen.
-func checkVerityRoots(ctx context.Context, s *store.Store, pack *store.Root) (*RebuildFailure, error) {
+func checkVerityRoots(ctx context.Context, s *store.Store, pack *rootnode.Root) (*RebuildFailure, error) {
 	if pack.Run.Confidential == "" {
 		return nil, nil
 	}
@@ -141,7 +142,7 @@ func checkVerityRoots(ctx context.Context, s *store.Store, pack *store.Root) (*R
 }
 
 // CheckVerityRoots returns a failure if one of the images declares the dm-verity root of another.
-func CheckVerityRoots(ctx context.Context, s *store.Store, images []store.Entry) (*RebuildFailure, error) {
+func CheckVerityRoots(ctx context.Context, s *store.Store, images []rootnode.Entry) (*RebuildFailure, error) {
 	for _, image := range images {
 		if root, err := computeVerity(ctx, s, image); err != nil {
 			return nil, err

@@ -13,7 +13,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/protocol/text/advice"
 	"github.com/formthefog/formation/cmd/internal/protocol/text/usererr"
 	"github.com/formthefog/formation/internal/testing/imagetest"
-	"github.com/formthefog/formation/store"
+	"github.com/formthefog/formation/store/rootnode"
 	"github.com/formthefog/formation/store/run"
 )
 
@@ -23,9 +23,9 @@ func addConfidentialBase(t *testing.T, p *Packer) cid.Cid {
 	must(t, os.WriteFile(file, make([]byte, 4096), 0o600))
 	e := imagetest.Must(p.Store.AddImage(t.Context(), file, "rootfs", "raw"))
 	e.Verity = imagetest.Must(computeVerity(t.Context(), p.Store, e))
-	b := store.Base{
+	b := rootnode.Base{
 		Name: "test:1-confidential", Firmware: e, Kernel: e, Initrd: e, Modules: e, Rootfs: e,
-		Runtime: &store.Runtime{CommandLine: "quiet", Agent: make([]byte, 32), Firmware: store.FirmwareSummary{Digest: make([]byte, 48)}},
+		Runtime: &rootnode.Runtime{CommandLine: "quiet", Agent: make([]byte, 32), Firmware: rootnode.FirmwareSummary{Digest: make([]byte, 48)}},
 	}
 	id := imagetest.Must(p.Store.PutBase(t.Context(), b, imagetest.Must(p.Key())))
 	must(t, p.Store.SetName(b.Name, id, nil))
@@ -33,7 +33,7 @@ func addConfidentialBase(t *testing.T, p *Packer) cid.Cid {
 }
 
 func overridesOf(t *testing.T, label string) Overrides {
-	var cfg store.RunConfig
+	var cfg rootnode.RunConfig
 	setPackLabel(&cfg, FlagsLabel, label)
 	o, err := RecordedOverrides(cfg)
 	must(t, err)
@@ -73,22 +73,22 @@ func TestConfidentialPacksAreFinishedAndRebuilt(t *testing.T) {
 func TestImpossibleConfidentialPacksAreRefused(t *testing.T) {
 	p := newPacker(t, nil)
 	usual := imagetest.Must(p.Store.Resolve("debian:12"))
-	refuses := func(base cid.Cid, cfg store.RunConfig, code int, says string) {
+	refuses := func(base cid.Cid, cfg rootnode.RunConfig, code int, says string) {
 		t.Helper()
 		cfg.Confidential = run.ConfidentialOn
-		_, err := p.Sign(t.Context(), store.Root{Name: "web", Base: base, Run: cfg})
+		_, err := p.Sign(t.Context(), rootnode.Root{Name: "web", Base: base, Run: cfg})
 		if e, ok := err.(*usererr.Error); !ok || e.Code != code || !strings.Contains(e.Text+advice.Join(e.Hints, "").String(), says) {
 			t.Errorf("got %v, want %q", err, says)
 		}
 	}
-	refuses(usual, store.RunConfig{GPU: []store.GPU{{Model: "H100", Count: 1}}}, api.ExitUsage, "use a GPU")
-	refuses(usual, store.RunConfig{MemoryBytes: 255 << 20}, api.ExitUsage, "--memory 256M")
-	refuses(usual, store.RunConfig{}, api.ExitNotFound, "form base build --confidential")
+	refuses(usual, rootnode.RunConfig{GPU: []rootnode.GPU{{Model: "H100", Count: 1}}}, api.ExitUsage, "use a GPU")
+	refuses(usual, rootnode.RunConfig{MemoryBytes: 255 << 20}, api.ExitUsage, "--memory 256M")
+	refuses(usual, rootnode.RunConfig{}, api.ExitNotFound, "form base build --confidential")
 	addConfidentialBase(t, p)
-	refuses(usual, store.RunConfig{}, api.ExitNotFound, "form base build --confidential") // the sibling has other files
+	refuses(usual, rootnode.RunConfig{}, api.ExitNotFound, "form base build --confidential") // the sibling has other files
 	arm := *imagetest.Must(p.Store.Base(t.Context(), usual))
 	arm.Arch = "arm64"
-	refuses(imagetest.Must(p.Store.PutBase(t.Context(), arm, imagetest.Must(p.Key()))), store.RunConfig{}, api.ExitUsage, "only on amd64")
+	refuses(imagetest.Must(p.Store.PutBase(t.Context(), arm, imagetest.Must(p.Key()))), rootnode.RunConfig{}, api.ExitUsage, "only on amd64")
 	if err := new(Overrides).Add("confidential", "false"); err == nil {
 		t.Error("--confidential=false is accepted")
 	}

@@ -14,7 +14,7 @@ import (
 	"github.com/formthefog/formation/fogvm/build"
 	"github.com/formthefog/formation/internal/gitcmd"
 	"github.com/formthefog/formation/internal/lists"
-	"github.com/formthefog/formation/store"
+	"github.com/formthefog/formation/store/rootnode"
 )
 
 // refuseCredentials fails if find reports a credential that git does not track. A build that left the file out would
@@ -47,7 +47,7 @@ func (p *Packer) refuseCredentials(ctx context.Context, dir string, find func(bu
 }
 
 // WarnCredentials warns about credentials in a pack's settings.
-func WarnCredentials(ctx context.Context, root *store.Root) {
+func WarnCredentials(ctx context.Context, root *rootnode.Root) {
 	for _, u := range root.Run.Users {
 		if u.PasswordHash != "" {
 			progress.Warn(ctx, KindCredentials, "the pack contains a password hash (user %s), and everybody who gets the pack can read it\nhint: remove passwd: from USER, and log in with an SSH key instead", u.Name)

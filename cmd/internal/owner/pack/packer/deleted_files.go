@@ -9,6 +9,7 @@ import (
 
 	"github.com/formthefog/formation/fogvm/build/credential"
 	"github.com/formthefog/formation/store"
+	"github.com/formthefog/formation/store/rootnode"
 )
 
 // systemFolders have what a package manager writes and deletes.
@@ -16,7 +17,7 @@ var systemFolders = []string{"var/cache/", "var/lib/apt/", "var/lib/dpkg/", "var
 
 // ListDeletedFiles returns the files that a pack's layers contain although its guests do not see them: those that a
 // later step has deleted, and the credentials that it has replaced. s must have the pack.
-func ListDeletedFiles(ctx context.Context, s *store.Store, root *store.Root) ([]string, error) {
+func ListDeletedFiles(ctx context.Context, s *store.Store, root *rootnode.Root) ([]string, error) {
 	if len(root.Layers) < 2 {
 		return nil, nil
 	}

@@ -12,7 +12,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/protocol/text/phrase"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/internal/lists"
-	"github.com/formthefog/formation/store"
+	"github.com/formthefog/formation/store/rootnode"
 )
 
 // Diff is the difference between two packs.
@@ -45,7 +45,7 @@ type ChangedLayer struct {
 }
 
 // DiffRoots compares the settings and the layers of two packs.
-func DiffRoots(from, to cid.Cid, x, y *store.Root) Diff {
+func DiffRoots(from, to cid.Cid, x, y *rootnode.Root) Diff {
 	d := Diff{From: from.String(), To: to.String(), Same: from == to, Fields: []FieldChange{}, Added: []ChangedLayer{}, Removed: []ChangedLayer{}}
 	fx, fy := packFields(x), packFields(y)
 	for i := range fx {
@@ -53,8 +53,8 @@ func DiffRoots(from, to cid.Cid, x, y *store.Root) Diff {
 			d.Fields = append(d.Fields, FieldChange{fx[i][0], fx[i][1], fy[i][1], describeField(x, fx[i]), describeField(y, fy[i])})
 		}
 	}
-	has := func(list []store.Entry, e store.Entry) bool {
-		return slices.ContainsFunc(list, func(o store.Entry) bool { return o.Root == e.Root })
+	has := func(list []rootnode.Entry, e rootnode.Entry) bool {
+		return slices.ContainsFunc(list, func(o rootnode.Entry) bool { return o.Root == e.Root })
 	}
 	for _, e := range y.Layers {
 		if has(x.Layers, e) {
@@ -72,9 +72,9 @@ func DiffRoots(from, to cid.Cid, x, y *store.Root) Diff {
 }
 
 // packFields returns the fields that form pack diff compares, in display order.
-func packFields(p *store.Root) [][2]string {
+func packFields(p *rootnode.Root) [][2]string {
 	r := Redact(p).Run
-	users := lists.Join(r.Users, " ", func(u store.User) string { return fmt.Sprintf("%+v", u) })
+	users := lists.Join(r.Users, " ", func(u rootnode.User) string { return fmt.Sprintf("%+v", u) })
 	health := ""
 	if r.Health != nil {
 		health = fmt.Sprintf("%+v", *r.Health)
@@ -94,7 +94,7 @@ func packFields(p *store.Root) [][2]string {
 }
 
 // describeField returns one of packFields for people. The released form of some fields is Go's own.
-func describeField(p *store.Root, field [2]string) string {
+func describeField(p *rootnode.Root, field [2]string) string {
 	switch r := Redact(p).Run; field[0] {
 	case "env":
 		return lists.Join(r.Env, ", ", describeVariable)
@@ -105,7 +105,7 @@ func describeField(p *store.Root, field [2]string) string {
 	case "users":
 		return lists.Join(r.Users, ", ", describeUser)
 	case "gpu":
-		return lists.Join(r.GPU, ", ", func(g store.GPU) string { return fmt.Sprintf("%d × %s", g.Count, g.Model) })
+		return lists.Join(r.GPU, ", ", func(g rootnode.GPU) string { return fmt.Sprintf("%d × %s", g.Count, g.Model) })
 	}
 	return field[1]
 }
@@ -126,13 +126,13 @@ func (d details) after(value string) string {
 	return value + " (" + strings.Join(d, ", ") + ")"
 }
 
-func describeVariable(v store.EnvVar) string {
+func describeVariable(v rootnode.EnvVar) string {
 	var d details
 	d.addIf(v.Scope != "" && v.Scope != "system", v.Scope)
 	return d.after(fmt.Sprintf("%s=%q", v.Key, v.Value))
 }
 
-func describePort(p store.Port) string {
+func describePort(p rootnode.Port) string {
 	var d details
 	d.addIf(p.Public, "public")
 	d.addIf(p.ServedAs != 0, fmt.Sprint("served as ", p.ServedAs))
@@ -140,7 +140,7 @@ func describePort(p store.Port) string {
 	return d.after(fmt.Sprintf("%d/%s", p.Port, p.Proto))
 }
 
-func describeUser(u store.User) string {
+func describeUser(u rootnode.User) string {
 	var d details
 	d.addIf(u.UID != 0, fmt.Sprint("ID ", u.UID))
 	d.addIf(len(u.Groups) > 0, "groups "+strings.Join(u.Groups, " "))
@@ -156,7 +156,7 @@ func describeUser(u store.User) string {
 }
 
 // DescribeHealth returns a health check in words, or "" for nil.
-func DescribeHealth(h *store.Health) string {
+func DescribeHealth(h *rootnode.Health) string {
 	if h == nil {
 		return ""
 	}
@@ -173,7 +173,7 @@ func DescribeHealth(h *store.Health) string {
 
 // Redact returns a pack without its password hashes and salt. Anyone who can read the pack can
 // get them, but they should not appear on screens or in logs.
-func Redact(p *store.Root) *store.Root {
+func Redact(p *rootnode.Root) *rootnode.Root {
 	q := *p
 	q.Salt = nil
 	q.Run.Users = slices.Clone(p.Run.Users)
@@ -186,8 +186,8 @@ func Redact(p *store.Root) *store.Root {
 }
 
 // LabelsOf returns the labels of a pack on one line.
-func LabelsOf(r store.RunConfig) string {
-	return QuoteArgs(lists.Map(r.Labels, func(l store.EnvVar) string { return l.Key + "=" + l.Value }))
+func LabelsOf(r rootnode.RunConfig) string {
+	return QuoteArgs(lists.Map(r.Labels, func(l rootnode.EnvVar) string { return l.Key + "=" + l.Value }))
 }
 
 // AuthorOf returns the peer ID of a pack's author, or "".

@@ -10,6 +10,7 @@ import (
 
 	"github.com/formthefog/formation/fogvm/build/squashfs"
 	"github.com/formthefog/formation/store"
+	"github.com/formthefog/formation/store/rootnode"
 )
 
 // FileChanges lists the files that differ between two packs.
@@ -29,13 +30,13 @@ type FileChange struct {
 const maxFileChanges = 500
 
 // DiffFiles compares the files in the layers of two packs, which s must have. It ignores their times and their bases.
-func DiffFiles(ctx context.Context, s *store.Store, from, to *store.Root) (*FileChanges, error) {
+func DiffFiles(ctx context.Context, s *store.Store, from, to *rootnode.Root) (*FileChanges, error) {
 	var files [2]mergedLayers
-	for n, pair := range [][2]*store.Root{{from, to}, {to, from}} {
+	for n, pair := range [][2]*rootnode.Root{{from, to}, {to, from}} {
 		files[n] = mergedLayers{}
 		for _, e := range slices.Backward(pair[0].Layers) {
 			// A layer that both packs have is not hashed. If the other pack hides one of its files, the file counts as changed.
-			isShared := slices.ContainsFunc(pair[1].Layers, func(o store.Entry) bool { return o.Root == e.Root })
+			isShared := slices.ContainsFunc(pair[1].Layers, func(o rootnode.Entry) bool { return o.Root == e.Root })
 			var layer []layerFile
 			if err := walkLayer(ctx, s, &e, func(*tar.Header) bool { return !isShared }, func(f layerFile) { layer = append(layer, f) }); err != nil {
 				return nil, fmt.Errorf("read the layer %s: %w", e.Root, err)

@@ -6,11 +6,11 @@ import (
 
 	"github.com/ipfs/go-cid"
 
-	"github.com/formthefog/formation/store"
+	"github.com/formthefog/formation/store/rootnode"
 )
 
 func TestPasswordHashesAreRedacted(t *testing.T) {
-	p := &store.Root{Salt: []byte("salt"), Run: store.RunConfig{Users: []store.User{{Name: "a", PasswordHash: "$6$x"}, {Name: "b"}}}}
+	p := &rootnode.Root{Salt: []byte("salt"), Run: rootnode.RunConfig{Users: []rootnode.User{{Name: "a", PasswordHash: "$6$x"}, {Name: "b"}}}}
 	h := Redact(p)
 	if h.Salt != nil || h.Run.Users[0].PasswordHash != "[redacted]" || h.Run.Users[1].PasswordHash != "" {
 		t.Errorf("Redact returned %+v", h)
@@ -21,8 +21,8 @@ func TestPasswordHashesAreRedacted(t *testing.T) {
 }
 
 func TestDiffPacks(t *testing.T) {
-	x := &store.Root{Name: "a", Run: store.RunConfig{VCPU: 1, Entrypoint: []string{"a b"}}}
-	y := &store.Root{Name: "a", Run: store.RunConfig{VCPU: 2, Entrypoint: []string{"a", "b"}}}
+	x := &rootnode.Root{Name: "a", Run: rootnode.RunConfig{VCPU: 1, Entrypoint: []string{"a b"}}}
+	y := &rootnode.Root{Name: "a", Run: rootnode.RunConfig{VCPU: 2, Entrypoint: []string{"a", "b"}}}
 	d := DiffRoots(cid.Undef, cid.Undef, x, y)
 	if got := fmt.Sprint(d.Fields); got != `[{vcpu 1 2 1 2} {entrypoint "a b" "a" "b" "a b" "a" "b"}]` {
 		t.Errorf("fields %s", got)
@@ -33,16 +33,16 @@ func TestDiffPacks(t *testing.T) {
 }
 
 func TestADiffDescribesListsForPeopleAndKeepsTheirReleasedForm(t *testing.T) {
-	to := &store.Root{Run: store.RunConfig{
-		Env:    []store.EnvVar{{Scope: "system", Key: "A", Value: "x y"}, {Scope: "user:ann", Key: "B"}},
-		Expose: []store.Port{{Port: 80, Proto: "tcp", Public: true}, {Port: 53, Proto: "udp"}},
-		Health: &store.Health{Kind: "http", Port: 80, Path: "/up", Interval: 5000},
-		Users:  []store.User{{Name: "ann", Sudo: true, PasswordHash: "$6$secret"}},
+	to := &rootnode.Root{Run: rootnode.RunConfig{
+		Env:    []rootnode.EnvVar{{Scope: "system", Key: "A", Value: "x y"}, {Scope: "user:ann", Key: "B"}},
+		Expose: []rootnode.Port{{Port: 80, Proto: "tcp", Public: true}, {Port: 53, Proto: "udp"}},
+		Health: &rootnode.Health{Kind: "http", Port: 80, Path: "/up", Interval: 5000},
+		Users:  []rootnode.User{{Name: "ann", Sudo: true, PasswordHash: "$6$secret"}},
 	}}
 	want := map[string]string{
 		"env": `A="x y", B="" (user:ann)`, "expose": "80/tcp (public), 53/udp", "health": "http :80/up (every 5s)", "users": "ann (sudo, a password)",
 	}
-	fields := DiffRoots(cid.Undef, cid.Undef, &store.Root{}, to).Fields
+	fields := DiffRoots(cid.Undef, cid.Undef, &rootnode.Root{}, to).Fields
 	for _, f := range fields {
 		if f.FromText != "" || f.ToText != want[f.Field] || f.Field == "env" && f.To != "[{system A x y} {user:ann B }]" {
 			t.Errorf("got %+v, want %s", f, want[f.Field])

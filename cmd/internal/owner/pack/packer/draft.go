@@ -19,6 +19,7 @@ import (
 	"github.com/formthefog/formation/internal/domain"
 	"github.com/formthefog/formation/store"
 	"github.com/formthefog/formation/store/formfile"
+	"github.com/formthefog/formation/store/rootnode"
 )
 
 // Build makes the pack that r describes.
@@ -46,7 +47,7 @@ func (p *Packer) Build(ctx context.Context, r Request) (cid.Cid, error) {
 // Draft is a pack before flags such as --memory are applied.
 type Draft struct {
 	ID    cid.Cid // Undef until Root is stored
-	Root  *store.Root
+	Root  *rootnode.Root
 	image *image.Image // set for a new pack without a Formfile
 	// Domains are those of its Formfile, if it was just built from one. They are not in the pack.
 	Domains     []domain.Rule
@@ -140,7 +141,7 @@ func (p *Packer) draftImagePack(ctx context.Context, in buildInput) (d Draft, er
 }
 
 func (p *Packer) draftImageOn(ctx context.Context, in buildInput, base cid.Cid) (d Draft, err error) {
-	root := &store.Root{Name: in.name, Base: base}
+	root := &rootnode.Root{Name: in.name, Base: base}
 	img, err := p.obtainImage(ctx, in.source, in)
 	if err != nil {
 		return d, err
@@ -186,7 +187,7 @@ func (p *Packer) Finish(ctx context.Context, d Draft, name string, o Overrides) 
 	return p.Sign(ctx, root)
 }
 
-func (d Draft) withFlags(ctx context.Context, name string, o Overrides) (store.Root, error) {
+func (d Draft) withFlags(ctx context.Context, name string, o Overrides) (rootnode.Root, error) {
 	root := *d.Root
 	root.Name = cmp.Or(name, root.Name)
 	note, err := o.apply(&root.Run)
@@ -242,18 +243,18 @@ func (p *Packer) runBuild(ctx context.Context, in buildInput) (cid.Cid, error) {
 }
 
 // PutImage signs a pack that runs the image with cfg, on the current base's kernel.
-func (p *Packer) PutImage(ctx context.Context, name string, img *image.Image, cfg store.RunConfig) (cid.Cid, error) {
+func (p *Packer) PutImage(ctx context.Context, name string, img *image.Image, cfg rootnode.RunConfig) (cid.Cid, error) {
 	base, err := p.findCurrentBase(ctx, cfg.Confidential != "")
 	if err != nil {
 		return cid.Undef, err
 	}
 	cfg.Image = cmp.Or(cfg.Image, img.Name)
-	return p.Sign(ctx, store.Root{Name: name, Base: base, Layers: img.Layers, Run: cfg})
+	return p.Sign(ctx, rootnode.Root{Name: name, Base: base, Layers: img.Layers, Run: cfg})
 }
 
 // Sign stores a pack with this user as its author. A confidential pack gets its base and its
 // dm-verity roots here.
-func (p *Packer) Sign(ctx context.Context, root store.Root) (cid.Cid, error) {
+func (p *Packer) Sign(ctx context.Context, root rootnode.Root) (cid.Cid, error) {
 	key, err := p.Key()
 	if err != nil {
 		return cid.Undef, fmt.Errorf("sign pack %s: %w", root.Name, err)
@@ -292,7 +293,7 @@ func (d *Draft) recordInputs(r Request, in buildInput) {
 func (d Draft) DependsOnPresent() bool { return d.isRepeatable || len(d.unsetArgs) > 0 }
 
 // CheckArgs fails if the environment lacks a build argument that it had for the present pack.
-func (d Draft) CheckArgs(present *store.Root) error {
+func (d Draft) CheckArgs(present *rootnode.Root) error {
 	for name := range strings.FieldsSeq(Label(present.Run, argsLabel)) {
 		if slices.Contains(d.unsetArgs, name) {
 			return usererr.Errorf(api.ExitUsage, "--build-arg %s: the variable is not set here, and %s was built with a value that is stored nowhere; nothing was changed", name, present.Name).
@@ -303,7 +304,7 @@ func (d Draft) CheckArgs(present *store.Root) error {
 }
 
 // Repeats reports whether the draft has the author, source and settings of the present pack, and yet other files.
-func (d Draft) Repeats(present *store.Root) bool {
+func (d Draft) Repeats(present *rootnode.Root) bool {
 	root := *d.Root
 	root.Layers = present.Layers
 	return d.isRepeatable && !store.SameFiles(present.Layers, d.Root.Layers) && reflect.DeepEqual(root, *present)

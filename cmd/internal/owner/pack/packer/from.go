@@ -17,6 +17,7 @@ import (
 	"github.com/formthefog/formation/fogvm/build/image"
 	"github.com/formthefog/formation/store"
 	"github.com/formthefog/formation/store/formfile"
+	"github.com/formthefog/formation/store/rootnode"
 )
 
 // obtainImage pulls, reads or builds the image that src names.
@@ -123,7 +124,7 @@ func (p *Packer) pullUnlessBase(ctx context.Context, name string, policy image.P
 	return nil, err
 }
 
-func inheritedFrom(cfg store.RunConfig) *formfile.Inherited {
+func inheritedFrom(cfg rootnode.RunConfig) *formfile.Inherited {
 	out := &formfile.Inherited{Workdir: cfg.Workdir, Entrypoint: cfg.Entrypoint, Settings: cfg.Settings}
 	for _, v := range cfg.Env {
 		out.Env = append(out.Env, formfile.EnvVar{Key: v.Key, Value: v.Value})

@@ -18,7 +18,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/protocol/text/progress"
 	"github.com/formthefog/formation/cmd/internal/protocol/text/usererr"
 	"github.com/formthefog/formation/fogvm/build/image"
-	"github.com/formthefog/formation/store"
+	"github.com/formthefog/formation/store/rootnode"
 )
 
 // MirrorsVariable is the environment variable that maps registries to their mirrors.
@@ -192,7 +192,7 @@ func (p *Packer) loadImage(ctx context.Context, path string, stdin io.Reader) (*
 
 // readImageConfig returns an image's run configuration, with command in place of its own if command
 // is set. The notes name the settings that Formation does not support.
-func readImageConfig(img image.Image, command []string) (cfg store.RunConfig, notes []string, err error) {
+func readImageConfig(img image.Image, command []string) (cfg rootnode.RunConfig, notes []string, err error) {
 	if len(command) > 0 {
 		img.Config.Entrypoint, img.Config.Cmd = command, nil
 	}
@@ -203,7 +203,7 @@ func readImageConfig(img image.Image, command []string) (cfg store.RunConfig, no
 }
 
 // noteImageConfig calls readImageConfig and emits the notes.
-func noteImageConfig(ctx context.Context, img *image.Image, command []string) (store.RunConfig, error) {
+func noteImageConfig(ctx context.Context, img *image.Image, command []string) (rootnode.RunConfig, error) {
 	cfg, notes, err := readImageConfig(*img, command)
 	for _, note := range notes {
 		progress.Note(ctx, KindSettings, "%s", note)

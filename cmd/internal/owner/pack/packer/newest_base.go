@@ -16,6 +16,7 @@ import (
 	"github.com/formthefog/formation/internal/lists"
 	"github.com/formthefog/formation/store"
 	"github.com/formthefog/formation/store/formfile"
+	"github.com/formthefog/formation/store/rootnode"
 )
 
 // debian13 is a name that only a user gives a base, because it changes the meaning of FROM debian:13.
@@ -26,10 +27,10 @@ const debian13 = "debian:13"
 type baseSearch struct {
 	*Packer
 	names []string // the first is the one to take from the release
-	fits  func(*store.Base) bool
+	fits  func(*rootnode.Base) bool
 
 	id   cid.Cid
-	best *store.Base
+	best *rootnode.Base
 }
 
 func (s *baseSearch) consider(ctx context.Context, id cid.Cid) error {
@@ -80,7 +81,7 @@ func (p *Packer) findCurrentBase(ctx context.Context, isConfidential bool) (cid.
 		return p.EnsureBase(ctx, formfile.DefaultFrom)
 	}
 	name := formfile.BaseFor(formfile.Debian13, p.arch())
-	s := baseSearch{Packer: p, names: []string{name, formfile.BaseFor(debian13, p.arch())}, fits: func(b *store.Base) bool {
+	s := baseSearch{Packer: p, names: []string{name, formfile.BaseFor(debian13, p.arch())}, fits: func(b *rootnode.Base) bool {
 		// Version 0381f0be has built Debian 12 under any name.
 		return b.Runtime == nil && cmp.Or(b.Arch, DefaultArch) == p.arch() && !strings.Contains(b.Provenance, " bookworm ")
 	}}
@@ -108,11 +109,11 @@ func (p *Packer) findCurrentBase(ctx context.Context, isConfidential bool) (cid.
 
 // FindNewerKernel returns the base with the newest kernel on this machine, in the swarm or in the release. It
 // returns nil if none is newer than present. A base may come with an error about the places that were left out.
-func (p *Packer) FindNewerKernel(ctx context.Context, present *store.Base, isImage bool) (*store.Base, error) {
-	s := baseSearch{Packer: p, names: formfile.DebianBases(present.Arch), fits: func(b *store.Base) bool { return b.HasNewerKernel(present) }}
+func (p *Packer) FindNewerKernel(ctx context.Context, present *rootnode.Base, isImage bool) (*rootnode.Base, error) {
+	s := baseSearch{Packer: p, names: formfile.DebianBases(present.Arch), fits: func(b *rootnode.Base) bool { return b.HasNewerKernel(present) }}
 	if present.Runtime != nil { // strangers rebuild such a base from its parent, so it cannot be put together from two
 		s.names = lists.Unique([]string{formfile.DefaultFrom + ConfidentialSuffix, present.Name})
-		s.fits = func(b *store.Base) bool {
+		s.fits = func(b *rootnode.Base) bool {
 			return b.HasNewerKernel(present) && !base.HasStockFirmware(b) && (isImage || b.Rootfs.SameFiles(present.Rootfs))
 		}
 		err := errors.Join(s.searchStore(ctx), s.searchRelease(ctx)) // the swarm's publisher may be one of the hosts
@@ -123,7 +124,7 @@ func (p *Packer) FindNewerKernel(ctx context.Context, present *store.Base, isIma
 }
 
 // AdviseOnKernel returns the command that gives FindNewerKernel today's kernel.
-func AdviseOnKernel(present *store.Base) advice.Text {
+func AdviseOnKernel(present *rootnode.Base) advice.Text {
 	if parent := base.ParentOf(present); parent != "" {
 		return advice.Textf("{form base build --confidential --name %s}", parent)
 	}

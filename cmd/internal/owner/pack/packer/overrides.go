@@ -16,8 +16,8 @@ import (
 	"github.com/formthefog/formation/cmd/internal/protocol/text/phrase"
 	"github.com/formthefog/formation/cmd/internal/protocol/text/usererr"
 	"github.com/formthefog/formation/internal/shellword"
-	"github.com/formthefog/formation/store"
 	"github.com/formthefog/formation/store/formfile"
+	"github.com/formthefog/formation/store/rootnode"
 	storerun "github.com/formthefog/formation/store/run"
 )
 
@@ -31,7 +31,7 @@ const (
 )
 
 // Label returns the value of a pack's label, or "".
-func Label(cfg store.RunConfig, key string) string {
+func Label(cfg rootnode.RunConfig, key string) string {
 	for _, l := range cfg.Labels {
 		if l.Key == key {
 			return l.Value
@@ -41,10 +41,10 @@ func Label(cfg store.RunConfig, key string) string {
 }
 
 // setPackLabel sets a label, or removes it for an empty value.
-func setPackLabel(cfg *store.RunConfig, key, value string) {
-	cfg.Labels = slices.DeleteFunc(slices.Clone(cfg.Labels), func(l store.EnvVar) bool { return l.Key == key })
+func setPackLabel(cfg *rootnode.RunConfig, key, value string) {
+	cfg.Labels = slices.DeleteFunc(slices.Clone(cfg.Labels), func(l rootnode.EnvVar) bool { return l.Key == key })
 	if value != "" {
-		cfg.Labels = append(cfg.Labels, store.EnvVar{Key: key, Value: value})
+		cfg.Labels = append(cfg.Labels, rootnode.EnvVar{Key: key, Value: value})
 	}
 }
 
@@ -53,11 +53,11 @@ type override struct {
 	flag, value string
 	setting     string // a later override of the same setting replaces this one
 
-	number uint64     // bytes or processors; 0 for a volume without a size
-	path   string     // of a volume
-	isOff  bool       // the volume is given up; such an override is for one ship, so no pack records it
-	port   store.Port // of --expose and --public
-	words  []string   // of --command and --entrypoint
+	number uint64        // bytes or processors; 0 for a volume without a size
+	path   string        // of a volume
+	isOff  bool          // the volume is given up; such an override is for one ship, so no pack records it
+	port   rootnode.Port // of --expose and --public
+	words  []string      // of --command and --entrypoint
 }
 
 // Overrides change the settings of a pack, as --memory and similar flags do. They are sorted by
@@ -111,7 +111,7 @@ func (v *override) parseAsInstruction(flag, value string) error {
 	}
 	v.number = map[string]uint64{"memory": f.MemoryBytes, "cpus": uint64(f.VCPU), "disk": f.DiskBytes}[flag]
 	for _, p := range f.Expose {
-		v.port = store.Port{Port: p.Port, Proto: p.Proto, Public: flag == "public"}
+		v.port = rootnode.Port{Port: p.Port, Proto: p.Proto, Public: flag == "public"}
 		v.setting = fmt.Sprintf("port %d/%s", p.Port, p.Proto)
 	}
 	return nil
@@ -229,7 +229,7 @@ func (o Overrides) String() string {
 }
 
 // RecordedOverrides returns the overrides that a pack was made with.
-func RecordedOverrides(cfg store.RunConfig) (o Overrides, err error) {
+func RecordedOverrides(cfg rootnode.RunConfig) (o Overrides, err error) {
 	words, err := shlex.Split(Label(cfg, FlagsLabel))
 	for err == nil && len(words) > 0 {
 		if flag, value, _ := strings.Cut(words[0], "="); flag == "--confidential" {
@@ -250,7 +250,7 @@ func RecordedOverrides(cfg store.RunConfig) (o Overrides, err error) {
 }
 
 // apply changes a pack's settings and records the flags. The note is for the user.
-func (o Overrides) apply(cfg *store.RunConfig) (note string, err error) {
+func (o Overrides) apply(cfg *rootnode.RunConfig) (note string, err error) {
 	recorded, err := RecordedOverrides(*cfg)
 	if err != nil {
 		return "", err
@@ -288,7 +288,7 @@ func (o Overrides) apply(cfg *store.RunConfig) (note string, err error) {
 	return note, nil
 }
 
-func (v override) applyTo(cfg *store.RunConfig) {
+func (v override) applyTo(cfg *rootnode.RunConfig) {
 	switch v.flag {
 	case "memory":
 		cfg.MemoryBytes, cfg.BorrowedBytes = v.number, 0
@@ -318,12 +318,12 @@ func (v override) applyTo(cfg *store.RunConfig) {
 	}
 }
 
-func (v override) namesPort(p store.Port) bool {
+func (v override) namesPort(p rootnode.Port) bool {
 	return p.Port == v.port.Port && p.Proto == v.port.Proto
 }
 
 // replaceCommand applies --entrypoint and --command as docker run does.
-func (o Overrides) replaceCommand(cfg *store.RunConfig) error {
+func (o Overrides) replaceCommand(cfg *rootnode.RunConfig) error {
 	entrypoint, command := o.index("entrypoint"), o.index("command")
 	var words []string
 	switch label := Label(*cfg, entrypointLabel); {
@@ -346,10 +346,10 @@ func (o Overrides) replaceCommand(cfg *store.RunConfig) error {
 
 // dropReadiness removes the ports and the health check of a replaced command; with them, a worker
 // would never become ready. A port that a flag names stays, and so does its health check.
-func (o Overrides) dropReadiness(cfg *store.RunConfig) (note string) {
+func (o Overrides) dropReadiness(cfg *rootnode.RunConfig) (note string) {
 	var dropped []string
 	keep := ""
-	cfg.Expose = slices.DeleteFunc(cfg.Expose, func(p store.Port) bool {
+	cfg.Expose = slices.DeleteFunc(cfg.Expose, func(p rootnode.Port) bool {
 		if slices.ContainsFunc(o, func(v override) bool { return v.namesPort(p) }) {
 			return false
 		}
@@ -360,7 +360,7 @@ func (o Overrides) dropReadiness(cfg *store.RunConfig) (note string) {
 		dropped, keep = append(dropped, "port "+port), keep+flag+port
 		return true
 	})
-	if h := cfg.Health; h != nil && !slices.ContainsFunc(cfg.Expose, func(p store.Port) bool { return h.Port == 0 || h.Port == p.Port }) {
+	if h := cfg.Health; h != nil && !slices.ContainsFunc(cfg.Expose, func(p rootnode.Port) bool { return h.Port == 0 || h.Port == p.Port }) {
 		cfg.Health, cfg.StartPeriod = nil, 0
 		dropped = append(dropped, "the health check")
 	}

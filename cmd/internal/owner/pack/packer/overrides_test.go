@@ -8,7 +8,7 @@ import (
 	"testing"
 
 	"github.com/formthefog/formation/cmd/internal/protocol/api"
-	"github.com/formthefog/formation/store"
+	"github.com/formthefog/formation/store/rootnode"
 )
 
 func TestCommandFlagGetsAShellOnlyIfItNeedsOne(t *testing.T) {
@@ -22,7 +22,7 @@ func TestCommandFlagGetsAShellOnlyIfItNeedsOne(t *testing.T) {
 			want = []string{"/bin/sh", "-c", text}
 		}
 		var o Overrides
-		var cfg store.RunConfig
+		var cfg rootnode.RunConfig
 		must(t, o.Add("command", text))
 		if _, err := o.apply(&cfg); err != nil || !slices.Equal(cfg.Entrypoint, want) {
 			t.Errorf("%s: %q, %v", text, cfg.Entrypoint, err)
@@ -35,7 +35,7 @@ func TestCommandFlagGetsAShellOnlyIfItNeedsOne(t *testing.T) {
 
 func TestCommandFlagIsNotLostInAShellEntrypoint(t *testing.T) {
 	t.Parallel()
-	var cfg store.RunConfig
+	var cfg rootnode.RunConfig
 	setPackLabel(&cfg, entrypointLabel, `["/bin/sh","-c","serve"]`)
 	if _, err := (Overrides{{setting: "command", words: []string{"work"}}}).apply(&cfg); err == nil || !hasExitCode(err, api.ExitUsage) {
 		t.Errorf("%q, %v", cfg.Entrypoint, err)

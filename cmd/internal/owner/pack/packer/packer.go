@@ -22,6 +22,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/protocol/text/advice"
 	"github.com/formthefog/formation/cmd/internal/protocol/text/progress"
 	"github.com/formthefog/formation/store"
+	"github.com/formthefog/formation/store/rootnode"
 )
 
 // Packer makes packs. It is safe for concurrent use. All fields are required, unless they say
@@ -39,10 +40,10 @@ type Packer struct {
 	// NoLocalBuilder leaves all steps and layers to a node, as on a Mac without mksquashfs.
 	NoLocalBuilder bool
 
-	secretFiles  []fs.FileInfo // set by WithSecretFiles
-	secretValues [][]byte      // see Request.SecretValues
-	site         *site         // set by At
-	rebuilt      *store.Root   // set by Rebuild: the pack under test
+	secretFiles  []fs.FileInfo  // set by WithSecretFiles
+	secretValues [][]byte       // see Request.SecretValues
+	site         *site          // set by At
+	rebuilt      *rootnode.Root // set by Rebuild: the pack under test
 }
 
 // Swarm supplies the bases that the store lacks.

@@ -23,6 +23,7 @@ import (
 	"github.com/formthefog/formation/internal/testing/imagetest"
 	"github.com/formthefog/formation/store"
 	"github.com/formthefog/formation/store/formfile"
+	"github.com/formthefog/formation/store/rootnode"
 )
 
 // fakeSwarm publishes bases, but has none of their blocks.
@@ -67,12 +68,12 @@ func newPacker(t *testing.T, bases fakeSwarm, images ...string) *Packer {
 	s := imagetest.Must(store.Open(store.Config{Dir: t.TempDir()}))
 	t.Cleanup(func() { must(t, s.Close()) })
 	key := ed25519.NewKeyFromSeed(make([]byte, ed25519.SeedSize))
-	entry := func(kind string) store.Entry {
+	entry := func(kind string) rootnode.Entry {
 		file := filepath.Join(t.TempDir(), kind)
 		must(t, os.WriteFile(file, []byte(kind), 0o600))
 		return imagetest.Must(s.AddImage(t.Context(), file, kind, "squashfs"))
 	}
-	id := imagetest.Must(s.PutBase(t.Context(), store.Base{Name: "test:1", Kernel: entry("kernel"), Rootfs: entry("rootfs")}, key))
+	id := imagetest.Must(s.PutBase(t.Context(), rootnode.Base{Name: "test:1", Kernel: entry("kernel"), Rootfs: entry("rootfs")}, key))
 	must(t, s.SetName(formfile.DefaultFrom, id, nil))
 	return &Packer{Store: s, CacheDir: t.TempDir(), Key: func() (ed25519.PrivateKey, error) { return key, nil }, Swarm: bases, Mirrors: "*=" + registry.Host}
 }

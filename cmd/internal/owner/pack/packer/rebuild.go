@@ -19,6 +19,7 @@ import (
 	"github.com/formthefog/formation/fogvm/build"
 	"github.com/formthefog/formation/fogvm/build/base"
 	"github.com/formthefog/formation/store"
+	"github.com/formthefog/formation/store/rootnode"
 )
 
 // RebuildRequest says where the source of a pack is. Only Source is required.
@@ -175,7 +176,7 @@ func Rebuild(ctx context.Context, s *store.Store, id cid.Cid, r RebuildRequest) 
 	return res, res.compare(ctx, s, pack, root, steps)
 }
 
-func refuseRebuild(pack *store.Root) *RebuildFailure {
+func refuseRebuild(pack *rootnode.Root) *RebuildFailure {
 	switch {
 	case pack.Parent != nil:
 		return &RebuildFailure{Text: "the pack was committed from a running VM, so no source builds it", Hint: "the pack that it started from is " + pack.Parent.String()}
@@ -185,7 +186,7 @@ func refuseRebuild(pack *store.Root) *RebuildFailure {
 	return nil
 }
 
-func listUnchecked(pack *store.Root) []string {
+func listUnchecked(pack *rootnode.Root) []string {
 	out := []string{fmt.Sprintf("The base %s was not rebuilt. It supplies the kernel, and the keys that verify packages.", pack.Base)}
 	if name := strings.TrimPrefix(pack.Run.Image, dockerfileOrigin); name != "" && name != "scratch" {
 		out = append(out, fmt.Sprintf("The image %s was compared only by its digest. Its source is unchecked.", name))
@@ -194,7 +195,7 @@ func listUnchecked(pack *store.Root) []string {
 }
 
 // sourceOf returns the registry's image if the pack is no more than that, and else r.Source.
-func sourceOf(pack *store.Root, r RebuildRequest) string {
+func sourceOf(pack *rootnode.Root, r RebuildRequest) string {
 	if _, err := reference.ParseNamed(pack.Run.Image); err != nil || pack.Source != nil || r.File != "" || firstExisting(r.Source, "Formfile") != "" {
 		return r.Source
 	}
@@ -292,7 +293,7 @@ func describeFailure(err error) *RebuildFailure {
 }
 
 // compare fills in the verdict. steps names the step of each layer of root.
-func (res *RebuildResult) compare(ctx context.Context, s *store.Store, pack *store.Root, root store.Root, steps []string) error {
+func (res *RebuildResult) compare(ctx context.Context, s *store.Store, pack *rootnode.Root, root rootnode.Root, steps []string) error {
 	switch root.Author = pack.Author; {
 	case pack.Source == nil:
 		res.Source, root.Source = SourceUnrecorded, nil
@@ -330,7 +331,7 @@ func (res *RebuildResult) compare(ctx context.Context, s *store.Store, pack *sto
 	return nil
 }
 
-func fromBottom(layers []store.Entry, n int) *store.Entry {
+func fromBottom(layers []rootnode.Entry, n int) *rootnode.Entry {
 	if n > len(layers) {
 		return nil
 	}

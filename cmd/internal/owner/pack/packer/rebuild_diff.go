@@ -11,11 +11,12 @@ import (
 
 	"github.com/formthefog/formation/fogvm/build/squashfs"
 	"github.com/formthefog/formation/store"
+	"github.com/formthefog/formation/store/rootnode"
 )
 
 // diffSettings compares everything except the layers and the record of the source. id is the CID
 // of pack.
-func diffSettings(id string, pack, rebuilt store.Root) ([]SettingDifference, error) {
+func diffSettings(id string, pack, rebuilt rootnode.Root) ([]SettingDifference, error) {
 	out := []SettingDifference{}
 	rebuilt.Layers, rebuilt.Source = pack.Layers, pack.Source
 	if rebuilt.Run.Confidential == pack.Run.Confidential { // else the pack's layers may not suit it
@@ -45,7 +46,7 @@ func diffSettings(id string, pack, rebuilt store.Root) ([]SettingDifference, err
 }
 
 // listSettings returns a pack's settings by their names in JSON. It shortens the hashes of passwords.
-func listSettings(r store.Root) (map[string]json.RawMessage, error) {
+func listSettings(r rootnode.Root) (map[string]json.RawMessage, error) {
 	r.Run.Users = slices.Clone(r.Run.Users)
 	for i, u := range r.Run.Users {
 		if u.PasswordHash != "" {
@@ -86,7 +87,7 @@ type layerFile struct {
 
 // compareLayers reads the files of both images; either may be nil. It ignores the digests that the
 // pack declares, and reads no more of the pack's content than the rebuilt layer has.
-func (d *LayerDifference) compareLayers(ctx context.Context, s *store.Store, pack, rebuilt *store.Entry) error {
+func (d *LayerDifference) compareLayers(ctx context.Context, s *store.Store, pack, rebuilt *rootnode.Entry) error {
 	if pack != nil && rebuilt != nil {
 		if pack.Kind != rebuilt.Kind || pack.Format != rebuilt.Format {
 			d.add("", "type")
@@ -117,7 +118,7 @@ func (d *LayerDifference) compareLayers(ctx context.Context, s *store.Store, pac
 }
 
 // walkLayer visits the entries of a layer, and hashes the files that hashes selects.
-func walkLayer(ctx context.Context, s *store.Store, e *store.Entry, hashes func(*tar.Header) bool, visit func(layerFile)) error {
+func walkLayer(ctx context.Context, s *store.Store, e *rootnode.Entry, hashes func(*tar.Header) bool, visit func(layerFile)) error {
 	if e == nil {
 		return nil
 	}

@@ -27,6 +27,7 @@ import (
 	"github.com/formthefog/formation/internal/testing/testtier"
 	"github.com/formthefog/formation/store"
 	"github.com/formthefog/formation/store/formfile"
+	"github.com/formthefog/formation/store/rootnode"
 )
 
 func TestMain(m *testing.M) {
@@ -146,7 +147,9 @@ func TestStrangerRebuildsAfterTheArchiveHasChanged(t *testing.T) {
 	source["Formfile.lock"] = regexp.MustCompile(`resolved .*`).ReplaceAllString(source["Formfile.lock"], "resolved 2025-01-01")
 	dir = writeFiles(t, t.TempDir(), source)
 	theirs, notes := buildPack(t, colleague, Request{Source: dir})
-	layersOf := func(p *Packer, id cid.Cid) []store.Entry { return imagetest.Must(p.Store.Pack(t.Context(), id)).Layers }
+	layersOf := func(p *Packer, id cid.Cid) []rootnode.Entry {
+		return imagetest.Must(p.Store.Pack(t.Context(), id)).Layers
+	}
 	if !store.SameFiles(layersOf(author, id), layersOf(colleague, theirs)) || readLock(dir) != source["Formfile.lock"] || !strings.Contains(notes, "may lack security fixes") {
 		t.Errorf("a build must obey an old lock, and warn:\n%s\n%s", notes, readLock(dir))
 	}
@@ -209,7 +212,7 @@ func TestRebuildIgnoresTheDeclaredDigestOfFiles(t *testing.T) {
 		}))
 		imagetest.Must(f.WriteAt([]byte{1}, 8191)) // other bytes, as from another compressor
 		must(t, f.Close())
-		root.Layers = []store.Entry{imagetest.Must(p.Store.AddImage(t.Context(), f.Name(), "layer", "squashfs"))}
+		root.Layers = []rootnode.Entry{imagetest.Must(p.Store.AddImage(t.Context(), f.Name(), "layer", "squashfs"))}
 		root.Layers[0].Files = declared
 		rebuild(t, p, imagetest.Must(p.Sign(t.Context(), root)), dir, verdict)
 	}

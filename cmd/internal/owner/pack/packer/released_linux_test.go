@@ -17,6 +17,7 @@ import (
 	"github.com/formthefog/formation/internal/testing/imagetest"
 	"github.com/formthefog/formation/store"
 	"github.com/formthefog/formation/store/formfile"
+	"github.com/formthefog/formation/store/rootnode"
 )
 
 // newReleasedPacker returns a Packer with an empty store, and the two bases in its release.
@@ -47,7 +48,7 @@ func TestTheReleaseSuppliesBasesThatTheSwarmLacks(t *testing.T) {
 	}
 
 	// The sibling in this release has other files, so it fits only the pack of an image.
-	root := &store.Root{Name: "web", Base: ordinary}
+	root := &rootnode.Root{Name: "web", Base: ordinary}
 	if _, err := p.findConfidentialBase(t.Context(), root); !hasExitCode(err, api.ExitNotFound) {
 		t.Errorf("a sibling that does not fit: %v", err)
 	}

@@ -13,8 +13,8 @@ import (
 	"github.com/formthefog/formation/cmd/internal/protocol/text/phrase"
 	"github.com/formthefog/formation/cmd/internal/protocol/text/usererr"
 	"github.com/formthefog/formation/fogvm/build/image"
-	"github.com/formthefog/formation/store"
 	"github.com/formthefog/formation/store/formfile"
+	"github.com/formthefog/formation/store/rootnode"
 )
 
 // Request says what to make a pack from. Its fields match the flags of form pack build.
@@ -65,9 +65,9 @@ type buildInput struct {
 	formfile  string // absolute
 	text      []byte
 	file      *formfile.File
-	from      packSource    // the file that FROM names, if it names one
-	layers    []store.Entry // of the image that FROM names
-	generated bool          // nobody keeps the Formfile, so it gets no lock file
+	from      packSource       // the file that FROM names, if it names one
+	layers    []rootnode.Entry // of the image that FROM names
+	generated bool             // nobody keeps the Formfile, so it gets no lock file
 }
 
 // inContext returns the Formfile's path relative to the build context.

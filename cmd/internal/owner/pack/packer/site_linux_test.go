@@ -26,6 +26,7 @@ import (
 	"github.com/formthefog/formation/internal/testing/testtier"
 	"github.com/formthefog/formation/store"
 	"github.com/formthefog/formation/store/formfile"
+	"github.com/formthefog/formation/store/rootnode"
 )
 
 // processNodes runs the real builder as a process, without a VM.
@@ -191,7 +192,7 @@ func TestAChangeOfSettingsStartsNoBuilder(t *testing.T) {
 func TestTheSameAddedFilesStartNoBuilder(t *testing.T) {
 	t.Parallel()
 	here, mac, n := newTwins(t)
-	add := func(p *Packer, text string) store.Entry {
+	add := func(p *Packer, text string) rootnode.Entry {
 		at, done, err := p.At(t.Context(), Site{})
 		must(t, err)
 		defer done()
@@ -376,7 +377,7 @@ func TestDeletedFilesOfAPackAreFound(t *testing.T) {
 	t.Parallel()
 	p, _, _ := newTwins(t, "app:1")
 	dir := writeFiles(t, t.TempDir(), map[string]string{"a": "a", "b": "b"})
-	layerOf := func(dockerfile string) *store.Root {
+	layerOf := func(dockerfile string) *rootnode.Root {
 		id, _ := buildPack(t, p, Request{Source: writeFiles(t, dir, map[string]string{"Dockerfile": dockerfile}), Name: "web"})
 		root, err := p.Store.Pack(t.Context(), id)
 		must(t, err)

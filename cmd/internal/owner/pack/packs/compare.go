@@ -10,6 +10,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/owner/conn/client"
 	"github.com/formthefog/formation/cmd/internal/protocol/jobspec"
 	"github.com/formthefog/formation/store"
+	"github.com/formthefog/formation/store/rootnode"
 )
 
 // MaxHistory limits the chain of parents that is followed.
@@ -38,12 +39,12 @@ const (
 )
 
 // Compare compares an instance's current or earlier pack with its next one.
-func Compare(ctx context.Context, c *client.Client, s *store.Store, present string, next cid.Cid, root *store.Root) (int, error) {
+func Compare(ctx context.Context, c *client.Client, s *store.Store, present string, next cid.Cid, root *rootnode.Root) (int, error) {
 	return CompareRoots(ctx, c, s, present, c.FindRoot(ctx, s, present), next, root)
 }
 
 // CompareRoots is Compare for a caller that has the current pack's root, or nil if unknown.
-func CompareRoots(ctx context.Context, c *client.Client, s *store.Store, present string, old *store.Root, next cid.Cid, root *store.Root) (int, error) {
+func CompareRoots(ctx context.Context, c *client.Client, s *store.Store, present string, old *rootnode.Root, next cid.Cid, root *rootnode.Root) (int, error) {
 	id, err := cid.Decode(present)
 	if err != nil || old == nil {
 		return UnknownFiles, ctx.Err()
@@ -78,7 +79,7 @@ func CompareRoots(ctx context.Context, c *client.Client, s *store.Store, present
 		}
 	}
 	x, y := *old, *root
-	for _, r := range []*store.Root{&x, &y} {
+	for _, r := range []*rootnode.Root{&x, &y} {
 		r.Base, r.Layers, r.Author, r.Source = cid.Undef, nil, nil, nil
 		r.Run = jobspec.WithoutJobs(r.Run)
 	}

@@ -19,6 +19,7 @@ import (
 	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/store"
+	"github.com/formthefog/formation/store/rootnode"
 )
 
 // PushFor makes one node fetch the pack of s from this process; see [hosting.ListKeepers]. For a new instance, s.ID
@@ -113,7 +114,7 @@ func WarnNoHost(ctx context.Context, c *client.Client) {
 }
 
 // Ensure returns a pack's root, after fetching whatever s lacks of the pack.
-func Ensure(ctx context.Context, c *client.Client, s *store.Store, id cid.Cid) (*store.Root, error) {
+func Ensure(ctx context.Context, c *client.Client, s *store.Store, id cid.Cid) (*rootnode.Root, error) {
 	if ok, err := s.Complete(ctx, id); err != nil {
 		return nil, err
 	} else if !ok {

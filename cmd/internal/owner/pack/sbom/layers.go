@@ -10,6 +10,7 @@ import (
 
 	"github.com/formthefog/formation/fogvm/build/squashfs"
 	"github.com/formthefog/formation/store"
+	"github.com/formthefog/formation/store/rootnode"
 )
 
 // The files that a bill is made from. Links are not followed, so both usual places are listed.
@@ -25,7 +26,7 @@ const (
 const maxFile = 32 << 20
 
 // readFiles returns those of the files that exist in an overlay of layers, topmost first.
-func readFiles(ctx context.Context, s *store.Store, layers []store.Entry) (map[string]string, error) {
+func readFiles(ctx context.Context, s *store.Store, layers []rootnode.Entry) (map[string]string, error) {
 	files := map[string]string{}
 	wanted := []string{dpkgStatus, apkDatabase, usrApkDatabase, etcRelease, usrRelease}
 	for _, e := range layers {

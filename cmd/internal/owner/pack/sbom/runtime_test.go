@@ -4,12 +4,12 @@ import (
 	"fmt"
 	"testing"
 
-	"github.com/formthefog/formation/store"
+	"github.com/formthefog/formation/store/rootnode"
 )
 
 func TestConfidentialRuntimeIsListed(t *testing.T) {
-	base := &store.Base{
-		Firmware: store.Entry{SHA256: []byte{1}}, Initrd: store.Entry{SHA256: []byte{2}}, Runtime: &store.Runtime{Agent: []byte{3}},
+	base := &rootnode.Base{
+		Firmware: rootnode.Entry{SHA256: []byte{1}}, Initrd: rootnode.Entry{SHA256: []byte{2}}, Runtime: &rootnode.Runtime{Agent: []byte{3}},
 		Packages: []string{"bash 5 amd64", "btrfs-progs 6.2 amd64", "linux-image-6.12 6.12.1 amd64", "ovmf-amdsev 2025 all"},
 	}
 	got := ""

@@ -92,9 +92,9 @@ func Write(w io.Writer, bom *cdx.BOM) error {
 }
 
 // listRoots returns the layers, topmost first, of each root file system of a pack.
-func listRoots(pack *store.Root, base *store.Base) (roots [][]store.Entry) {
+func listRoots(pack *rootnode.Root, base *rootnode.Base) (roots [][]rootnode.Entry) {
 	for _, service := range pack.Run.Services {
-		var layers []store.Entry
+		var layers []rootnode.Entry
 		for _, i := range service.Layers { // the store has checked the indexes
 			layers = append(layers, pack.Layers[i])
 		}
@@ -104,18 +104,18 @@ func listRoots(pack *store.Root, base *store.Base) (roots [][]store.Entry) {
 	case len(roots) > 0:
 		return roots
 	case pack.Run.Image != "":
-		return [][]store.Entry{pack.Layers}
+		return [][]rootnode.Entry{pack.Layers}
 	}
-	return [][]store.Entry{append(slices.Clone(pack.Layers), base.Rootfs)}
+	return [][]rootnode.Entry{append(slices.Clone(pack.Layers), base.Rootfs)}
 }
 
-func hashesOf(sum store.Digest) *[]cdx.Hash {
+func hashesOf(sum rootnode.Digest) *[]cdx.Hash {
 	return &[]cdx.Hash{{Algorithm: cdx.HashAlgoSHA256, Value: hex.EncodeToString(sum)}}
 }
 
 // listRuntime returns what a confidential base has besides its kernel and its root file system. No
 // database of packages covers those parts, so their versions are the ones that the base declares.
-func listRuntime(base *store.Base) []cdx.Component {
+func listRuntime(base *rootnode.Base) []cdx.Component {
 	if base.Runtime == nil {
 		return nil
 	}

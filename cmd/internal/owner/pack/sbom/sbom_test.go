@@ -39,13 +39,13 @@ func file(name, content string) layer {
 }
 
 // describe returns the bill of a pack with these layers, topmost first, on a base that has bash.
-func describe(t *testing.T, cfg store.RunConfig, service string, layers ...layer) (text string, names []string, err error) {
+func describe(t *testing.T, cfg rootnode.RunConfig, service string, layers ...layer) (text string, names []string, err error) {
 	if _, err := exec.LookPath("mksquashfs"); err != nil {
 		t.Skip("SKIP: apt-get install squashfs-tools")
 	}
 	s, key := imagetest.Must(store.Open(store.Config{Dir: t.TempDir()})), ed25519.NewKeyFromSeed(make([]byte, ed25519.SeedSize))
 	defer s.Close()
-	add := func(l layer) store.Entry {
+	add := func(l layer) rootnode.Entry {
 		f := imagetest.Must(os.Create(filepath.Join(t.TempDir(), "layer")))
 		defer f.Close()
 		err := squashfs.Write(f, 0, func(w io.Writer) error {
@@ -62,8 +62,8 @@ func describe(t *testing.T, cfg store.RunConfig, service string, layers ...layer
 		return imagetest.Must(s.AddImage(t.Context(), f.Name(), "layer", "squashfs"))
 	}
 	kernel := add(file("kernel", ""))
-	base := store.Base{Name: "test", Kernel: kernel, KernelVersion: "6.1", Rootfs: add(file(dpkgStatus, baseStatus)), Packages: []string{"declared 1"}}
-	root := store.Root{Name: "web", Base: imagetest.Must(s.PutBase(t.Context(), base, key)), Run: cfg}
+	base := rootnode.Base{Name: "test", Kernel: kernel, KernelVersion: "6.1", Rootfs: add(file(dpkgStatus, baseStatus)), Packages: []string{"declared 1"}}
+	root := rootnode.Root{Name: "web", Base: imagetest.Must(s.PutBase(t.Context(), base, key)), Run: cfg}
 	for _, l := range layers {
 		root.Layers = append(root.Layers, add(l))
 	}
@@ -82,7 +82,7 @@ func describe(t *testing.T, cfg store.RunConfig, service string, layers ...layer
 }
 
 func TestBillIsCycloneDX(t *testing.T) {
-	text, _, err := describe(t, store.RunConfig{}, "", file(usrRelease, "ID=debian\nVERSION_ID=\"12\"\n"), file(dpkgStatus, appStatus))
+	text, _, err := describe(t, rootnode.RunConfig{}, "", file(usrRelease, "ID=debian\nVERSION_ID=\"12\"\n"), file(dpkgStatus, appStatus))
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -90,10 +90,10 @@ func TestBillIsCycloneDX(t *testing.T) {
 }
 
 func TestLayersStackAsInTheGuest(t *testing.T) {
-	image := store.RunConfig{Settings: run.Settings{Image: "alpine"}}
+	image := rootnode.RunConfig{Settings: run.Settings{Image: "alpine"}}
 	opaque := map[string]string{squashfs.XattrPrefix + "trusted.overlay.opaque": "y"}
 	for name, c := range map[string]struct {
-		cfg    store.RunConfig
+		cfg    rootnode.RunConfig
 		layers []layer
 		want   []string
 	}{
@@ -110,7 +110,7 @@ func TestLayersStackAsInTheGuest(t *testing.T) {
 }
 
 func TestEachServiceOfASharedVMHasItsOwnBill(t *testing.T) {
-	image := store.RunConfig{Settings: run.Settings{Image: "any", Project: "shop"}}
+	image := rootnode.RunConfig{Settings: run.Settings{Image: "any", Project: "shop"}}
 	shared := image
 	shared.Services = []rootnode.Service{{Name: "php", Layers: []int{0}, Run: image}, {Name: "web", Layers: []int{1}, Run: image}}
 	for service, want := range map[string]string{"": "musl ssl_client libstdc++6", "php": "libstdc++6", "web": "musl ssl_client", "db": ""} {
@@ -122,7 +122,7 @@ func TestEachServiceOfASharedVMHasItsOwnBill(t *testing.T) {
 }
 
 func TestHugeDatabaseIsRefused(t *testing.T) {
-	if _, _, err := describe(t, store.RunConfig{}, "", file(dpkgStatus, strings.Repeat("\x00", maxFile+1))); err == nil || !strings.Contains(err.Error(), "/var/lib/dpkg/status has") {
+	if _, _, err := describe(t, rootnode.RunConfig{}, "", file(dpkgStatus, strings.Repeat("\x00", maxFile+1))); err == nil || !strings.Contains(err.Error(), "/var/lib/dpkg/status has") {
 		t.Errorf("got %v", err)
 	}
 }

@@ -19,6 +19,7 @@ import (
 	"github.com/formthefog/formation/fogvm/build/base"
 	"github.com/formthefog/formation/internal/tools"
 	"github.com/formthefog/formation/store"
+	"github.com/formthefog/formation/store/rootnode"
 )
 
 const agentName = "form-guest-confidential"
@@ -64,7 +65,7 @@ func (v Verifier) addRuntime(ctx context.Context, r *chain.Report, files *foundP
 }
 
 // findRuntimeLie returns "" if the roots describe their images truly.
-func findRuntimeLie(ctx context.Context, files *foundPack, b *store.Base) (string, error) {
+func findRuntimeLie(ctx context.Context, files *foundPack, b *rootnode.Base) (string, error) {
 	if err := base.CheckRuntime(files.store, b); errors.Is(err, base.ErrUntrue) {
 		return err.Error(), nil
 	} else if err != nil {
@@ -74,11 +75,11 @@ func findRuntimeLie(ctx context.Context, files *foundPack, b *store.Base) (strin
 	if err != nil {
 		return "", err
 	}
-	var layers []store.Entry
+	var layers []rootnode.Entry
 	if pack != nil {
 		layers = pack.Layers
 	}
-	failure, err := packer.CheckVerityRoots(ctx, files.store, slices.Concat(layers, []store.Entry{b.Modules, b.Rootfs}))
+	failure, err := packer.CheckVerityRoots(ctx, files.store, slices.Concat(layers, []rootnode.Entry{b.Modules, b.Rootfs}))
 	if err != nil || failure == nil {
 		return "", err
 	}
@@ -103,7 +104,7 @@ func (v Verifier) compareAgent(sum []byte) (isOwn bool, text string) {
 	return true, fmt.Sprintf("the agent %x equals %s", sum, path)
 }
 
-func runtimePackages(b *store.Base) []string {
+func runtimePackages(b *rootnode.Base) []string {
 	return slices.DeleteFunc(slices.Clone(b.Packages), func(line string) bool {
 		return !strings.HasPrefix(line, "ovmf") && !strings.HasPrefix(line, "linux-image-")
 	})
@@ -111,13 +112,13 @@ func runtimePackages(b *store.Base) []string {
 
 // isTrustedBoot reports whether b has the firmware, kernel, initramfs and modules of a base that the user trusts: the
 // one that Verifier.Base names, or else any that was built or imported from a file on this machine. checked has b.
-func (v Verifier) isTrustedBoot(ctx context.Context, checked *store.Store, b *store.Base) (_ bool, err error) {
+func (v Verifier) isTrustedBoot(ctx context.Context, checked *store.Store, b *rootnode.Base) (_ bool, err error) {
 	if id, err := cid.Decode(v.Base); err == nil {
 		if named, err := checked.Base(ctx, id); err == nil {
 			return bootsAlike(named, b), nil
 		}
 	}
-	var trusted []*store.Base
+	var trusted []*rootnode.Base
 	if v.hasStore() {
 		err = v.Store.Use(ctx, func(s *store.Store) (err error) {
 			trusted, err = v.listTrustedBases(ctx, s)
@@ -127,7 +128,7 @@ func (v Verifier) isTrustedBoot(ctx context.Context, checked *store.Store, b *st
 	if err == nil && v.Base != "" && len(trusted) == 0 {
 		err = usererr.Errorf(api.ExitNotFound, "--base: %.80q is neither the pack's base nor a base on this machine", v.Base).Hint("import it first: {form base import FILE.car}")
 	}
-	return slices.ContainsFunc(trusted, func(t *store.Base) bool { return bootsAlike(t, b) }), err
+	return slices.ContainsFunc(trusted, func(t *rootnode.Base) bool { return bootsAlike(t, b) }), err
 }
 
 // hasStore keeps a visitor's check from creating a store.
@@ -139,7 +140,7 @@ func (v Verifier) hasStore() bool {
 	return !errors.Is(err, os.ErrNotExist)
 }
 
-func (v Verifier) listTrustedBases(ctx context.Context, s *store.Store) (trusted []*store.Base, err error) {
+func (v Verifier) listTrustedBases(ctx context.Context, s *store.Store) (trusted []*rootnode.Base, err error) {
 	names, err := s.Names()
 	if err != nil {
 		return nil, err
@@ -160,7 +161,9 @@ func (v Verifier) listTrustedBases(ctx context.Context, s *store.Store) (trusted
 	return trusted, nil
 }
 
-func bootsAlike(x, y *store.Base) bool {
-	same := func(x, y store.Entry) bool { return bytes.Equal(x.SHA256, y.SHA256) && bytes.Equal(x.Verity, y.Verity) }
+func bootsAlike(x, y *rootnode.Base) bool {
+	same := func(x, y rootnode.Entry) bool {
+		return bytes.Equal(x.SHA256, y.SHA256) && bytes.Equal(x.Verity, y.Verity)
+	}
 	return same(x.Firmware, y.Firmware) && same(x.Kernel, y.Kernel) && same(x.Initrd, y.Initrd) && same(x.Modules, y.Modules)
 }

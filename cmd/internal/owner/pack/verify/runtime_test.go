@@ -23,6 +23,7 @@ import (
 	"github.com/formthefog/formation/fogvm/confidential/verity"
 	"github.com/formthefog/formation/internal/testing/imagetest"
 	"github.com/formthefog/formation/store"
+	"github.com/formthefog/formation/store/rootnode"
 	"github.com/formthefog/formation/store/run"
 )
 
@@ -70,23 +71,23 @@ func TestARuntimeCountsOnlyIfItsFilesAreKnown(t *testing.T) {
 	evil := cpio.StaticFile("init", "evil", 0o755)
 	for name, tc := range map[string]struct {
 		initramfs []byte
-		change    func(*store.Base, *store.Entry)
+		change    func(*rootnode.Base, *rootnode.Entry)
 		verdict   chain.Verdict
 		text      string
 	}{
 		"honest":               {initramfs("agent"), nil, chain.OK, "equals"},
-		"an unknown agent":     {initramfs("evil"), func(b *store.Base, _ *store.Entry) { b.Runtime.Agent = hashOf("evil") }, chain.Unchecked, "differs"},
-		"another command line": {initramfs("agent"), func(b *store.Base, _ *store.Entry) { b.Runtime.CommandLine += " rdinit=/bin/sh" }, chain.Unchecked, "command line"},
-		"an unknown kernel": {initramfs("agent"), func(b *store.Base, _ *store.Entry) {
+		"an unknown agent":     {initramfs("evil"), func(b *rootnode.Base, _ *rootnode.Entry) { b.Runtime.Agent = hashOf("evil") }, chain.Unchecked, "differs"},
+		"another command line": {initramfs("agent"), func(b *rootnode.Base, _ *rootnode.Entry) { b.Runtime.CommandLine += " rdinit=/bin/sh" }, chain.Unchecked, "command line"},
+		"an unknown kernel": {initramfs("agent"), func(b *rootnode.Base, _ *rootnode.Entry) {
 			b.Kernel, b.Kernel.Kind, b.Kernel.Format = b.Initrd, "kernel", "vmlinuz"
 		}, chain.Unchecked, "--base"},
-		"unknown modules":  {initramfs("agent"), func(b *store.Base, _ *store.Entry) { b.Modules, b.Modules.Kind = b.Rootfs, "modules" }, chain.Unchecked, "--base"},
+		"unknown modules":  {initramfs("agent"), func(b *rootnode.Base, _ *rootnode.Entry) { b.Modules, b.Modules.Kind = b.Rootfs, "modules" }, chain.Unchecked, "--base"},
 		"a false agent":    {initramfs("evil"), nil, chain.Failed, "initramfs"},
 		"a second init":    {initramfs("agent", evil), nil, chain.Failed, "initramfs"},
 		"a third archive":  {append(initramfs("agent"), archiveOf(t, evil)...), nil, chain.Failed, "initramfs"},
-		"a false firmware": {initramfs("agent"), func(b *store.Base, _ *store.Entry) { b.Runtime.Firmware.Digest[0]++ }, chain.Failed, "another firmware"},
-		"a false system":   {initramfs("agent"), func(b *store.Base, _ *store.Entry) { b.Rootfs.Verity = hashOf("evil") }, chain.Failed, "dm-verity"},
-		"a false layer":    {initramfs("agent"), func(_ *store.Base, layer *store.Entry) { layer.Verity = hashOf("evil") }, chain.Failed, "dm-verity"},
+		"a false firmware": {initramfs("agent"), func(b *rootnode.Base, _ *rootnode.Entry) { b.Runtime.Firmware.Digest[0]++ }, chain.Failed, "another firmware"},
+		"a false system":   {initramfs("agent"), func(b *rootnode.Base, _ *rootnode.Entry) { b.Rootfs.Verity = hashOf("evil") }, chain.Failed, "dm-verity"},
+		"a false layer":    {initramfs("agent"), func(_ *rootnode.Base, layer *rootnode.Entry) { layer.Verity = hashOf("evil") }, chain.Failed, "dm-verity"},
 		"a stock firmware": {initramfs("agent"), nil, chain.Failed, "not measured"},
 	} {
 		t.Run(name, func(t *testing.T) {
@@ -99,20 +100,20 @@ func TestARuntimeCountsOnlyIfItsFilesAreKnown(t *testing.T) {
 				}
 				return filepath.Join(dir, name)
 			}
-			image := func(kind, format string, data []byte) store.Entry {
+			image := func(kind, format string, data []byte) rootnode.Entry {
 				return imagetest.Must(s.AddImage(t.Context(), write(kind, data), kind, format))
 			}
-			layer := func(kind string) store.Entry {
+			layer := func(kind string) rootnode.Entry {
 				data := bytes.Repeat([]byte(kind), 4096)
 				e := image(kind, "squashfs", data)
 				e.Verity = imagetest.Must(verity.Root(write("copy", data)))
 				return e
 			}
 			firmware := smallFirmware(name != "a stock firmware")
-			top, b := layer("layer"), store.Base{
+			top, b := layer("layer"), rootnode.Base{
 				Name: "test:1", Firmware: image("firmware", "raw", firmware), Kernel: image("kernel", "vmlinuz", []byte("kernel")),
 				Initrd: image("initrd", "cpio", tc.initramfs), Modules: layer("modules"), Rootfs: layer("rootfs"),
-				Runtime: &store.Runtime{CommandLine: base.OwnCommandLine(), Agent: hashOf("agent"), Firmware: store.FirmwareSummary(imagetest.Must(attest.ParseFirmware(firmware)))},
+				Runtime: &rootnode.Runtime{CommandLine: base.OwnCommandLine(), Agent: hashOf("agent"), Firmware: rootnode.FirmwareSummary(imagetest.Must(attest.ParseFirmware(firmware)))},
 			}
 			own := &client.Store{Dir: filepath.Join(dir, "own")}
 			if err := own.Use(t.Context(), func(to *store.Store) error {
@@ -126,8 +127,8 @@ func TestARuntimeCountsOnlyIfItsFilesAreKnown(t *testing.T) {
 			if tc.change != nil {
 				tc.change(&b, &top)
 			}
-			root := store.Root{Name: "db", Base: imagetest.Must(s.PutBase(t.Context(), b, key)), Layers: []store.Entry{top}}
-			root.Run = store.RunConfig{VCPU: 1, MemoryBytes: 256 << 20, DiskBytes: 1 << 30, Entrypoint: []string{"/bin/true"}, Settings: run.Settings{Confidential: run.ConfidentialOn}}
+			root := rootnode.Root{Name: "db", Base: imagetest.Must(s.PutBase(t.Context(), b, key)), Layers: []rootnode.Entry{top}}
+			root.Run = rootnode.RunConfig{VCPU: 1, MemoryBytes: 256 << 20, DiskBytes: 1 << 30, Entrypoint: []string{"/bin/true"}, Settings: run.Settings{Confidential: run.ConfidentialOn}}
 			var car bytes.Buffer
 			if err := s.Export(t.Context(), imagetest.Must(s.PutPack(t.Context(), root, key)), &car); err != nil {
 				t.Fatal(err)

@@ -13,7 +13,7 @@ import (
 
 	"github.com/formthefog/formation/internal/domain"
 	"github.com/formthefog/formation/internal/lists"
-	"github.com/formthefog/formation/store"
+	"github.com/formthefog/formation/store/rootnode"
 )
 
 // An env file can choose a project's name and files, and so can the name of its folder. A clone has neither.
@@ -94,7 +94,7 @@ func describeServices(all types.Services) (words []string) {
 
 // CompareWith returns a finding if a new project seems to be the project other, which has these packs and domains.
 // A likeness alone gives only a warning, because a copy of a folder is a way to make a second project.
-func (p *Project) CompareWith(other string, packs map[string]*store.Root, domains []domain.Rule) ([]Finding, error) {
+func (p *Project) CompareWith(other string, packs map[string]*rootnode.Root, domains []domain.Rule) ([]Finding, error) {
 	label, err := ProjectLabel(other)
 	if err != nil {
 		return nil, err

@@ -18,7 +18,7 @@ import (
 
 	"github.com/formthefog/formation/fogvm/build/image"
 	"github.com/formthefog/formation/fogvm/guestwire/seed"
-	"github.com/formthefog/formation/store"
+	"github.com/formthefog/formation/store/rootnode"
 	"github.com/formthefog/formation/store/run"
 )
 
@@ -39,7 +39,7 @@ var (
 
 // shipped is a pack, and the local state that it was made from.
 type shipped struct {
-	run     store.RunConfig
+	run     rootnode.RunConfig
 	root    string
 	secrets map[string][]byte
 	mounts  []string
@@ -84,9 +84,9 @@ func (h *history) up(t *rapid.T) {
 		Excluder:     func(string) (func(string, bool) bool, error) { return func(string, bool) bool { return false }, nil },
 	})
 	must(t, err)
-	present := map[string]*store.Root{}
+	present := map[string]*rootnode.Root{}
 	if h.now != nil && !p.IsRefused() {
-		present["shop-web"] = &store.Root{Run: h.now.run}
+		present["shop-web"] = &rootnode.Root{Run: h.now.run}
 		p, err = p.Inherit(t.Context(), Deployed{Packs: present})
 		must(t, err)
 	}

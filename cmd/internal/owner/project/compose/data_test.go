@@ -9,12 +9,12 @@ import (
 	"testing"
 
 	"github.com/formthefog/formation/fogvm/build/image"
-	"github.com/formthefog/formation/store"
+	"github.com/formthefog/formation/store/rootnode"
 	"github.com/formthefog/formation/store/run"
 )
 
 // describeLayout lists the volumes, then the views, then the other mounts.
-func describeLayout(cfg store.RunConfig) string {
+func describeLayout(cfg rootnode.RunConfig) string {
 	var words []string
 	for _, v := range cfg.Volumes {
 		if slices.Contains(cfg.Data.Hidden, v.Path) {
@@ -91,7 +91,7 @@ func TestOnlyMountsThatNeedANewNodeAskForOne(t *testing.T) {
 }
 
 // inheritRelease makes a service's release as form up does, for images that have no base.
-func inheritRelease(t interface{ Fatal(...any) }, s *Service, img *image.Image, present map[string]*store.Root) *Release {
+func inheritRelease(t interface{ Fatal(...any) }, s *Service, img *image.Image, present map[string]*rootnode.Root) *Release {
 	r, err := s.NewRelease(img)
 	if err == nil {
 		err = r.KeepUnmountedData(img, present)
@@ -104,9 +104,9 @@ func inheritRelease(t interface{ Fatal(...any) }, s *Service, img *image.Image, 
 }
 
 // update writes the compose file anew, and translates it for an instance that runs old.
-func update(t *testing.T, old store.RunConfig, mounts string, local files) (*Release, []Finding) {
+func update(t *testing.T, old rootnode.RunConfig, mounts string, local files) (*Release, []Finding) {
 	t.Helper()
-	present := map[string]*store.Root{"shop-web": {Run: old}}
+	present := map[string]*rootnode.Root{"shop-web": {Run: old}}
 	p, err := loadProject(t, web+"volumes: ["+mounts+"]\nvolumes: {vv: , ww: }", local).Inherit(t.Context(), Deployed{Packs: present})
 	check(t, err)
 	r := inheritRelease(t, p.Services[0], &image.Image{Name: "web"}, present)
@@ -129,7 +129,7 @@ func TestDataStaysWhereTheServiceWroteIt(t *testing.T) {
 		{"vv:/a", "vv:/b", "(/a) /b=/a", at + "error: …is at /a in shop-web"},
 		{"./file:/f", "", "", at + "warning: …/f is no longer a volume"},
 	} {
-		old, _ := update(t, store.RunConfig{}, c.before, nil)
+		old, _ := update(t, rootnode.RunConfig{}, c.before, nil)
 		r, findings := update(t, old.Run, c.after, nil)
 		expectEqual(t, c.before+" -> "+c.after, describeLayout(r.Run), c.layout)
 		expectFindings(t, findings, slices.DeleteFunc([]string{c.finding}, func(s string) bool { return s == "" })...)
@@ -138,12 +138,12 @@ func TestDataStaysWhereTheServiceWroteIt(t *testing.T) {
 			expectEqual(t, "a repeated form up", again.Run, r.Run)
 		}
 	}
-	old, _ := update(t, store.RunConfig{}, "./data:/data", files{"data/a": ""})
+	old, _ := update(t, rootnode.RunConfig{}, "./data:/data", files{"data/a": ""})
 	r, findings := update(t, old.Run, "./renamed:/data", files{"renamed/a": ""})
 	expectFindings(t, findings, at+"warning: …./renamed has the data of ./data")
 	expectEqual(t, "the folder was renamed", describeLayout(r.Run), "/data")
 
-	old, _ = update(t, store.RunConfig{}, "./store:/s", files{"store": "a file"})
+	old, _ = update(t, rootnode.RunConfig{}, "./store:/s", files{"store": "a file"})
 	r, findings = update(t, old.Run, "./store:/s", nil)
 	expectFindings(t, findings)
 	expectEqual(t, "the file has vanished", r.Run.Data.Views, old.Run.Data.Views)
@@ -167,7 +167,7 @@ func TestRemovedMountReturnsWithItsData(t *testing.T) {
 
 func TestReleasedProjectKeepsItsData(t *testing.T) {
 	// As acb620b3 translated .:/app, ./uploads:/app/uploads (empty then), ./pg:/state and ./app.db:/db.
-	old := store.RunConfig{DiskBytes: 9 << 30, Labels: []store.EnvVar{{Key: "formation.volume:/app/uploads", Value: "./uploads"}}}
+	old := rootnode.RunConfig{DiskBytes: 9 << 30, Labels: []rootnode.EnvVar{{Key: "formation.volume:/app/uploads", Value: "./uploads"}}}
 	old.Volumes = []run.Volume{{Path: "/app/uploads", Bytes: 5 << 30}, {Path: "/state", Bytes: 5 << 30}}
 	old.Mounts = []run.Mount{{Kind: "copy", Path: "/app", Source: "/.compose/1"}, {Kind: "copy", Path: "/db", Source: "/.compose/2"}}
 	r, findings := update(t, old, ".:/app, ./uploads:/app/uploads, ./pg:/state, ./app.db:/db", files{"same": "1", "edited": "2", "uploads/a": "", "pg/a": "", "app.db": ""})

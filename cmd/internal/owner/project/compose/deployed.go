@@ -11,16 +11,15 @@ import (
 
 	"github.com/formthefog/formation/cmd/internal/owner/pack/checkout"
 	"github.com/formthefog/formation/internal/lists"
-	"github.com/formthefog/formation/store"
 	"github.com/formthefog/formation/store/rootnode"
 	"github.com/formthefog/formation/store/run"
 )
 
 // Deployed is what the swarm has of a project. The maps are by instance name.
 type Deployed struct {
-	Packs map[string]*store.Root
+	Packs map[string]*rootnode.Root
 	// Deleted are the last packs of services that have no instance. They pass on nothing of their volumes.
-	Deleted map[string]*store.Root
+	Deleted map[string]*rootnode.Root
 	// Secrets has no entry for an instance whose secrets the caller cannot read. It may have instances
 	// that Packs lacks.
 	Secrets map[string]map[string][]byte
@@ -55,7 +54,7 @@ type inputs struct {
 }
 
 // isLaterLabel reports whether a label is one of a single service, and came after version 0381f0be.
-func isLaterLabel(l store.EnvVar) bool {
+func isLaterLabel(l rootnode.EnvVar) bool {
 	return strings.HasPrefix(l.Key, inputsLabel) || strings.HasPrefix(l.Key, rootnode.ImagePortsLabel)
 }
 
@@ -63,7 +62,7 @@ func isLaterLabel(l store.EnvVar) bool {
 type storedService struct {
 	instance  string
 	member    string // its name, if its secrets have the names of a further service
-	run       store.RunConfig
+	run       rootnode.RunConfig
 	layers    []int // of the pack; nil: all
 	inputs    inputs
 	hasInputs bool // version 0381f0be recorded none
@@ -74,9 +73,9 @@ type storedService struct {
 
 // listStored returns the deployed services, by the instance name that each would have alone.
 func (d Deployed) listStored(project string) (map[string]storedService, error) {
-	all, packs := map[string]storedService{}, map[string]*store.Root{}
+	all, packs := map[string]storedService{}, map[string]*rootnode.Root{}
 	for instance := range d.Secrets {
-		packs[instance] = &store.Root{}
+		packs[instance] = &rootnode.Root{}
 	}
 	maps.Copy(packs, d.Deleted)
 	maps.Copy(packs, d.Packs)
@@ -87,7 +86,7 @@ func (d Deployed) listStored(project string) (map[string]storedService, error) {
 		bundle, err := run.UnpackVariables(parts) // form up mends a partial bundle
 		members := cfg.Services
 		if len(members) == 0 {
-			members = []store.Service{{Name: strings.TrimPrefix(instance, project+"-"), Run: cfg}}
+			members = []rootnode.Service{{Name: strings.TrimPrefix(instance, project+"-"), Run: cfg}}
 		}
 		for _, m := range members {
 			name := run.ServiceInstance(project, m.Name)
@@ -149,7 +148,7 @@ func (s storedService) readSecretAt(target string) (value []byte, ok bool) {
 // written it, and what this machine lacks is taken from the releases that serve.
 func (p *Project) Inherit(ctx context.Context, d Deployed) (_ *Project, err error) {
 	t := p.loaded
-	t.deployed, t.previous, t.private = d, map[string]store.RunConfig{}, slices.Clone(t.private)
+	t.deployed, t.previous, t.private = d, map[string]rootnode.RunConfig{}, slices.Clone(t.private)
 	for name, root := range d.Packs {
 		t.previous[name] = root.Run
 	}
@@ -225,7 +224,7 @@ func (r *Release) addInputs() error {
 	s := r.service
 	text, err := json.Marshal(s.inputs)
 	if string(text) != "{}" || len(r.Variables) > 0 {
-		r.Run.Labels = append(r.Run.Labels, store.EnvVar{Key: inputsLabel + s.Name, Value: string(text)})
+		r.Run.Labels = append(r.Run.Labels, rootnode.EnvVar{Key: inputsLabel + s.Name, Value: string(text)})
 	}
 	r.needsInputs = s.stored.hasInputs || len(s.inputs.Unset)+len(s.inputs.Plain)+len(s.inputs.Overrides)+len(s.inputs.Files) > 0 || !s.stored.isSealed && !maps.Equal(s.stored.variables, r.Variables)
 	return err
@@ -233,7 +232,7 @@ func (r *Release) addInputs() error {
 
 // OmitInputs avoids a restart whose only purpose would be to record the inputs or ports of a service that version
 // 0381f0be has deployed. old is its current configuration, with the same files.
-func (r *Release) OmitInputs(old store.RunConfig) error {
+func (r *Release) OmitInputs(old rootnode.RunConfig) error {
 	bare := r.Run
 	bare.Labels = slices.DeleteFunc(slices.Clone(bare.Labels), isLaterLabel)
 	if len(bare.Labels) == 0 {

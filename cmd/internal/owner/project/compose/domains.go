@@ -12,7 +12,7 @@ import (
 
 	"github.com/formthefog/formation/internal/domain"
 	"github.com/formthefog/formation/internal/domain/typed"
-	"github.com/formthefog/formation/store"
+	"github.com/formthefog/formation/store/rootnode"
 )
 
 // translateDomains reads x-formation.domain, which is a rule or a list of rules.
@@ -79,8 +79,8 @@ func findProjectName(docs []document) (name string) {
 }
 
 // addDomains leads the domains that name no port to the service's first public TCP port, or else to first.
-func (r *Release) addDomains(first store.Port, noFirst error) error {
-	at := slices.IndexFunc(r.Run.Expose, func(p store.Port) bool { return p.Public && p.Proto == "tcp" })
+func (r *Release) addDomains(first rootnode.Port, noFirst error) error {
+	at := slices.IndexFunc(r.Run.Expose, func(p rootnode.Port) bool { return p.Public && p.Proto == "tcp" })
 	if at >= 0 {
 		first = r.Run.Expose[at]
 	}
@@ -98,7 +98,7 @@ func (r *Release) addDomains(first store.Port, noFirst error) error {
 			rule.Port = first.Port
 		}
 		if isShared && rule.Port != 0 && !r.exposesTCP(rule.Port) { // or else another service of the VM could get the port
-			r.Run.Expose = append(r.Run.Expose, store.Port{Port: rule.Port, Proto: "tcp"})
+			r.Run.Expose = append(r.Run.Expose, rootnode.Port{Port: rule.Port, Proto: "tcp"})
 		}
 		r.Domains = append(r.Domains, rule)
 	}
@@ -106,13 +106,13 @@ func (r *Release) addDomains(first store.Port, noFirst error) error {
 }
 
 func (r *Release) exposesTCP(port int) bool {
-	return slices.ContainsFunc(r.Run.Expose, func(p store.Port) bool { return p.Port == port && p.Proto == "tcp" })
+	return slices.ContainsFunc(r.Run.Expose, func(p rootnode.Port) bool { return p.Port == port && p.Proto == "tcp" })
 }
 
 // addMemberDomains gives a member's domains to its VM, where each port leads to one service.
 func (r *Release) addMemberDomains(p Part, parts []Part) error {
 	for _, rule := range p.Domains {
-		isPublic := slices.ContainsFunc(p.Run.Expose, func(o store.Port) bool { return o.Port == rule.Port && o.Proto == "tcp" && o.Public })
+		isPublic := slices.ContainsFunc(p.Run.Expose, func(o rootnode.Port) bool { return o.Port == rule.Port && o.Proto == "tcp" && o.Public })
 		for _, other := range parts {
 			if other.service != p.service && other.exposesTCP(rule.Port) && !isPublic {
 				return fmt.Errorf("%s and %s share a VM and both use port %d, so %s could lead to either; let one of them listen on another port",

@@ -8,7 +8,7 @@ import (
 
 	"github.com/formthefog/formation/fogvm/guestwire"
 	"github.com/formthefog/formation/internal/lists"
-	"github.com/formthefog/formation/store"
+	"github.com/formthefog/formation/store/rootnode"
 	"github.com/formthefog/formation/store/run"
 )
 
@@ -20,7 +20,7 @@ import (
 const leftServicesLabel = "formation.left-services"
 
 // chooseFolders returns the labels that give the services of the next release their folders.
-func (vm *SharedVM) chooseFolders(next store.RunConfig) (labels []store.EnvVar) {
+func (vm *SharedVM) chooseFolders(next rootnode.RunConfig) (labels []rootnode.EnvVar) {
 	folders, left := guestwire.ParseServiceFolders(labelOf(vm.previous, guestwire.ServiceFoldersLabel)), strings.Fields(labelOf(vm.previous, leftServicesLabel))
 	var succeeded []string
 	successors := vm.findSuccessors(next, left)
@@ -40,7 +40,7 @@ func (vm *SharedVM) chooseFolders(next store.RunConfig) (labels []store.EnvVar) 
 		left = append(left, s.Name)
 	}
 	left = lists.Filter(left, func(name string) bool { return next.FindService(name) == nil && !slices.Contains(succeeded, name) })
-	for _, l := range []store.EnvVar{
+	for _, l := range []rootnode.EnvVar{
 		{Key: guestwire.ServiceFoldersLabel, Value: guestwire.FormatServiceFolders(folders)},
 		{Key: leftServicesLabel, Value: strings.Join(left[max(0, len(left)-run.MaxServices):], " ")},
 	} {
@@ -53,7 +53,7 @@ func (vm *SharedVM) chooseFolders(next store.RunConfig) (labels []store.EnvVar) 
 
 // findSuccessors returns the new member for each service that has left the file: the only one with its command and
 // ports, or else the one with its mounts. A member that is named in returning succeeds nobody.
-func (vm *SharedVM) findSuccessors(next store.RunConfig, returning []string) map[string]*Service {
+func (vm *SharedVM) findSuccessors(next rootnode.RunConfig, returning []string) map[string]*Service {
 	newcomers := lists.Filter(vm.Members, func(m *Service) bool {
 		return vm.previous.FindService(m.Name) == nil && next.FindService(m.Name) != nil && !slices.Contains(returning, m.Name)
 	})
@@ -69,20 +69,20 @@ func (vm *SharedVM) findSuccessors(next store.RunConfig, returning []string) map
 	}
 	pair(func(was string, m *Service) bool {
 		old, now := vm.previous.FindService(was).Run, next.FindService(m.Name).Run
-		return slices.Equal(old.Entrypoint, now.Entrypoint) && slices.EqualFunc(old.Expose, now.Expose, func(a, b store.Port) bool { return a.Port == b.Port })
+		return slices.Equal(old.Entrypoint, now.Entrypoint) && slices.EqualFunc(old.Expose, now.Expose, func(a, b rootnode.Port) bool { return a.Port == b.Port })
 	})
 	pair(func(was string, m *Service) bool { return vm.heirsOfMounts[was] == m.Name })
 	return successors
 }
 
 // isCopyIn reports whether a name is that of a further replica of one of a pack's services.
-func isCopyIn(cfg store.RunConfig, name string) bool {
+func isCopyIn(cfg rootnode.RunConfig, name string) bool {
 	at := strings.LastIndex(name, "-")
 	_, err := strconv.ParseUint(name[at+1:], 10, 8)
 	return at > 0 && err == nil && cfg.FindService(name[:at]) != nil
 }
 
-func labelOf(cfg store.RunConfig, key string) string {
-	l, _ := lists.Find(cfg.Labels, func(l store.EnvVar) bool { return l.Key == key })
+func labelOf(cfg rootnode.RunConfig, key string) string {
+	l, _ := lists.Find(cfg.Labels, func(l rootnode.EnvVar) bool { return l.Key == key })
 	return l.Value
 }

@@ -11,8 +11,8 @@ import (
 	"strings"
 
 	"github.com/formthefog/formation/internal/lists"
-	"github.com/formthefog/formation/store"
 	"github.com/formthefog/formation/store/formfile"
+	"github.com/formthefog/formation/store/rootnode"
 	"github.com/formthefog/formation/store/run"
 )
 
@@ -89,13 +89,13 @@ func (h *home) placeOf(source string) run.Place {
 
 // listHomes returns the homes of a pack of any version, without their sources. A volume that is
 // anonymous, or the image's, is a home without a name.
-func listHomes(cfg store.RunConfig) (homes []*home) {
+func listHomes(cfg rootnode.RunConfig) (homes []*home) {
 	if len(cfg.Services) > 0 {
 		return listRecordedHomes(cfg)
 	}
 	for _, v := range cfg.Volumes {
 		h := &home{Place: run.Place{Volume: v.Path}, target: v.Path}
-		if at := slices.IndexFunc(cfg.Labels, func(l store.EnvVar) bool { return l.Key == volumeLabel+v.Path }); at >= 0 {
+		if at := slices.IndexFunc(cfg.Labels, func(l rootnode.EnvVar) bool { return l.Key == volumeLabel+v.Path }); at >= 0 {
 			h.name = cfg.Labels[at].Value
 		}
 		if targets := h.listTargets(cfg); isWithin(v.Path, copiesDir) && len(targets) > 0 {
@@ -113,7 +113,7 @@ func listHomes(cfg store.RunConfig) (homes []*home) {
 }
 
 // listKnownHomes is listHomes with the homes that no mount reaches.
-func listKnownHomes(cfg store.RunConfig) []*home {
+func listKnownHomes(cfg rootnode.RunConfig) []*home {
 	homes := listHomes(cfg)
 	if len(cfg.Services) == 0 {
 		homes = append(homes, listRecordedHomes(cfg)...)
@@ -229,7 +229,7 @@ func describeKind(file bool) string {
 }
 
 // listTargets returns the paths at which a pack mounts the whole home.
-func (h *home) listTargets(cfg store.RunConfig) (targets []string) {
+func (h *home) listTargets(cfg rootnode.RunConfig) (targets []string) {
 	isDeclared := slices.ContainsFunc(cfg.Volumes, func(v run.Volume) bool { return v.Path == h.Volume })
 	if h.Sub == "" && isDeclared && !slices.Contains(cfg.Data.Hidden, h.Volume) {
 		targets = append(targets, h.Volume)

@@ -9,7 +9,7 @@ import (
 
 	"github.com/formthefog/formation/fogvm/build/image"
 	"github.com/formthefog/formation/internal/lists"
-	"github.com/formthefog/formation/store"
+	"github.com/formthefog/formation/store/rootnode"
 	"github.com/formthefog/formation/store/run"
 )
 
@@ -24,7 +24,7 @@ type mountChange struct {
 // CompareMounts refuses a release whose service would miss its data, although the file has not given that data up. img
 // is the image of NewRelease, and present is Deployed.Packs. listBaseVolumes is packer.Packer.ListBaseVolumes; it is
 // called only if the answer matters.
-func (r *Release) CompareMounts(img *image.Image, present map[string]*store.Root, listBaseVolumes func(image string) ([]string, error)) {
+func (r *Release) CompareMounts(img *image.Image, present map[string]*rootnode.Root, listBaseVolumes func(image string) ([]string, error)) {
 	s := r.service
 	own := present[cmp.Or(s.RunsIn, s.Instance)]
 	if own == nil {
@@ -53,7 +53,7 @@ func listImageVolumes(img *image.Image) (paths []string) {
 }
 
 // nameMountedData returns a mountChange.before. It leaves out the anonymous volumes of other services.
-func (s *Service) nameMountedData(cfg store.RunConfig, homes []*home) map[string]string {
+func (s *Service) nameMountedData(cfg rootnode.RunConfig, homes []*home) map[string]string {
 	names := map[string]string{}
 	for _, h := range homes {
 		for _, target := range h.listTargets(cfg) {

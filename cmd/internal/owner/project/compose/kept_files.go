@@ -18,7 +18,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/owner/pack/checkout"
 	"github.com/formthefog/formation/fogvm/guestwire/seed"
 	"github.com/formthefog/formation/internal/lists"
-	"github.com/formthefog/formation/store"
+	"github.com/formthefog/formation/store/rootnode"
 	"github.com/formthefog/formation/store/run"
 )
 
@@ -214,7 +214,7 @@ func (t *translator) findStoredSeed(instance string, at run.Place) (storedServic
 		}
 	}
 	cfg := t.previous[instance]
-	return storedService{}, run.Seed{Missing: slices.ContainsFunc(cfg.Labels, func(l store.EnvVar) bool { return l.Key == retiredLabel+at.Volume }) ||
+	return storedService{}, run.Seed{Missing: slices.ContainsFunc(cfg.Labels, func(l rootnode.EnvVar) bool { return l.Key == retiredLabel+at.Volume }) ||
 		slices.ContainsFunc(listRecordedHomes(cfg), func(h *home) bool { return h.Place == at })}
 }
 
@@ -286,7 +286,7 @@ func (t *translator) findLeftOver(at key, m checkout.Mount, source string, packs
 }
 
 // writeNotes continues the notes of the previous seed, so that equal files give an equal pack.
-func (t *translator) writeNotes(f *seedFiles, m checkout.Mount, c comparison, previous *store.Root) error {
+func (t *translator) writeNotes(f *seedFiles, m checkout.Mount, c comparison, previous *rootnode.Root) error {
 	old, err := c.files.from.ReadNotes(t.ctx)
 	if err != nil {
 		return err

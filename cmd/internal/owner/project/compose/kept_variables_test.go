@@ -11,7 +11,7 @@ import (
 	"github.com/compose-spec/compose-go/v2/types"
 
 	"github.com/formthefog/formation/fogvm/build/image"
-	"github.com/formthefog/formation/store"
+	"github.com/formthefog/formation/store/rootnode"
 	"github.com/formthefog/formation/store/run"
 )
 
@@ -23,7 +23,7 @@ func deployFrom(t *testing.T, d Deployed, service string, local files) (Deployed
 	if p.IsRefused() {
 		return d, "refused"
 	}
-	next := Deployed{Packs: map[string]*store.Root{}, Secrets: map[string]map[string][]byte{}}
+	next := Deployed{Packs: map[string]*rootnode.Root{}, Secrets: map[string]map[string][]byte{}}
 	var got []string
 	for _, s := range p.Services {
 		r, err := s.NewRelease(&image.Image{Name: "web"})
@@ -43,7 +43,7 @@ func deployFrom(t *testing.T, d Deployed, service string, local files) (Deployed
 		parts, err := run.PackVariables(r.Variables, 4096)
 		check(t, err)
 		s.Secrets[run.VariablesSecret(0)] = parts[0]
-		next.Packs[s.Instance], next.Secrets[s.Instance] = &store.Root{Run: r.Run}, s.Secrets
+		next.Packs[s.Instance], next.Secrets[s.Instance] = &rootnode.Root{Run: r.Run}, s.Secrets
 	}
 	return next, strings.Join(got, " ")
 }

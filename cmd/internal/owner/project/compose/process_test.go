@@ -6,7 +6,7 @@ import (
 	"testing"
 
 	"github.com/formthefog/formation/fogvm/build/image"
-	"github.com/formthefog/formation/store"
+	"github.com/formthefog/formation/store/rootnode"
 )
 
 func TestKeysAreAppliedWhole(t *testing.T) {
@@ -74,7 +74,7 @@ func TestKeysThatCannotBeAppliedAreRefused(t *testing.T) {
 
 func TestAServiceWithDataKeepsItsFormerHostName(t *testing.T) {
 	const volume = "\n    volumes: [/data]"
-	var packs map[string]*store.Root
+	var packs map[string]*rootnode.Root
 	for _, step := range []struct{ keys, want, finding string }{
 		{"user: a" + volume, "", ""}, // as any pack from before the key applied
 		{"hostname: rabbit" + volume, "", "compose.yaml:4: warning: …keeps the name shop-web"},
@@ -95,7 +95,7 @@ func TestAServiceWithDataKeepsItsFormerHostName(t *testing.T) {
 		r, err := p.Services[0].NewRelease(&image.Image{})
 		check(t, err)
 		expectEqual(t, "the host name for "+step.keys, r.Run.OwnHostname, step.want)
-		packs = map[string]*store.Root{"shop-web": {Run: r.Run}}
+		packs = map[string]*rootnode.Root{"shop-web": {Run: r.Run}}
 	}
 }
 

@@ -13,7 +13,6 @@ import (
 
 	"github.com/formthefog/formation/fogvm/build/image"
 	"github.com/formthefog/formation/internal/lists"
-	"github.com/formthefog/formation/store"
 	"github.com/formthefog/formation/store/formfile"
 	"github.com/formthefog/formation/store/rootnode"
 	"github.com/formthefog/formation/store/run"
@@ -58,14 +57,14 @@ func (t *translator) translatePublic(s *Service, value any) {
 func (s *Service) MayStayPublic() bool { return s.isUndecided && !s.Public }
 
 // KeepPublic continues the --public of the service named was in an instance's pack. It applies to later releases.
-func (s *Service) KeepPublic(instance string, pack *store.Root, was string) error {
-	stored, err := Deployed{Packs: map[string]*store.Root{instance: pack}}.listStored(s.project)
+func (s *Service) KeepPublic(instance string, pack *rootnode.Root, was string) error {
+	stored, err := Deployed{Packs: map[string]*rootnode.Root{instance: pack}}.listStored(s.project)
 	s.keepPorts(stored[run.ServiceInstance(s.project, was)])
 	return err
 }
 
 // NamesPort reports whether the file or the image names a port of the service.
-func (s *Service) NamesPort(img *image.Image, p store.Port) bool {
+func (s *Service) NamesPort(img *image.Image, p rootnode.Port) bool {
 	text := fmt.Sprintf("%d/%s", p.Port, p.Proto)
 	_, inImage := img.Config.ExposedPorts[text]
 	return inImage || slices.ContainsFunc(s.config.Expose, func(o string) bool { return o == text || o+"/tcp" == text }) ||
@@ -140,8 +139,8 @@ func (s *Service) findTCPPort(number int) Port {
 func (p Port) isOutward() bool { return !p.loopback }
 
 // asPublic returns the port for a pack. Ingress nodes serve it under its published number.
-func (p Port) asPublic(proto string) store.Port {
-	port := store.Port{Port: p.Target, Proto: proto, Public: true}
+func (p Port) asPublic(proto string) rootnode.Port {
+	port := rootnode.Port{Port: p.Target, Proto: proto, Public: true}
 	if p.Local != p.Target {
 		port.ServedAs = p.Local
 	}
@@ -156,15 +155,15 @@ func (r *Release) findFirstPort() (_ Port, proto string, err error) {
 	} else if slices.ContainsFunc(slices.Concat(r.service.Ports, r.service.udpPorts), func(p Port) bool { return p.loopback }) {
 		return Port{}, "", errOnlyLoopback
 	}
-	var all []store.Port
+	var all []rootnode.Port
 	for _, text := range r.service.config.Expose {
 		if number, proto, _ := strings.Cut(text, "/"); parsePort(number) != 0 {
-			all = append(all, store.Port{Port: parsePort(number), Proto: cmp.Or(proto, "tcp")})
+			all = append(all, rootnode.Port{Port: parsePort(number), Proto: cmp.Or(proto, "tcp")})
 		}
 	}
 	all = append(all, r.Run.Expose...)
 	for _, proto := range []string{"tcp", "udp"} {
-		if at := slices.IndexFunc(all, func(p store.Port) bool { return p.Proto == proto }); at >= 0 {
+		if at := slices.IndexFunc(all, func(p rootnode.Port) bool { return p.Proto == proto }); at >= 0 {
 			return Port{Target: all[at].Port}, proto, nil
 		}
 	}
@@ -175,7 +174,7 @@ func (r *Release) findFirstPort() (_ Port, proto string, err error) {
 // replica is ready, and a worker opens none. Services can reach all of each other's ports anyway.
 func (r *Release) exposePorts() error {
 	s := r.service
-	var ports []store.Port
+	var ports []rootnode.Port
 	for _, p := range s.publicTCP {
 		proto := "tcp"
 		if p.Target == 0 {
@@ -187,7 +186,7 @@ func (r *Release) exposePorts() error {
 			}
 		}
 		port := p.asPublic(proto)
-		if slices.ContainsFunc(ports, func(o store.Port) bool { return o.Port == port.Port && o.ServedAs != port.ServedAs }) {
+		if slices.ContainsFunc(ports, func(o rootnode.Port) bool { return o.Port == port.Port && o.ServedAs != port.ServedAs }) {
 			return fmt.Errorf("its port %d can be public under one number only; name one in x-formation.public", port.Port)
 		}
 		ports = append(ports, port)
@@ -200,12 +199,12 @@ func (r *Release) exposePorts() error {
 	}
 	for _, p := range s.Ports {
 		if !p.loopback { // a node with a bridge opens exposed ports to its LAN
-			ports = append(ports, store.Port{Port: p.Target, Proto: "tcp"})
+			ports = append(ports, rootnode.Port{Port: p.Target, Proto: "tcp"})
 		}
 	}
-	compare := func(a, b store.Port) int { return cmp.Or(a.Port-b.Port, cmp.Compare(a.Proto, b.Proto)) }
+	compare := func(a, b rootnode.Port) int { return cmp.Or(a.Port-b.Port, cmp.Compare(a.Proto, b.Proto)) }
 	slices.SortStableFunc(ports, compare)
-	r.Run.Expose = slices.CompactFunc(ports, func(a, b store.Port) bool { return compare(a, b) == 0 })
+	r.Run.Expose = slices.CompactFunc(ports, func(a, b rootnode.Port) bool { return compare(a, b) == 0 })
 	r.Run.Expose = placeSSHLast(r.Run.Expose)
 	if len(r.Run.Expose) > formfile.MaxExpose {
 		return fmt.Errorf("it has %d ports; list at most %d", len(r.Run.Expose), formfile.MaxExpose)
@@ -214,8 +213,8 @@ func (r *Release) exposePorts() error {
 }
 
 // placeSSHLast keeps a public port 22 from becoming the site, which is the first public TCP port.
-func placeSSHLast(ports []store.Port) []store.Port {
-	at := slices.IndexFunc(ports, func(p store.Port) bool { return p.Port == 22 && p.Proto == "tcp" && p.Public })
+func placeSSHLast(ports []rootnode.Port) []rootnode.Port {
+	at := slices.IndexFunc(ports, func(p rootnode.Port) bool { return p.Port == 22 && p.Proto == "tcp" && p.Public })
 	if at < 0 {
 		return ports
 	}
@@ -224,7 +223,7 @@ func placeSSHLast(ports []store.Port) []store.Port {
 
 // noteImagePorts lets a service without any check wait for the ports of its image or of expose. A service whose
 // command runs another program than the image's is probably a worker.
-func (r *Release) noteImagePorts(imageCommand []string, inImage []store.Port) {
+func (r *Release) noteImagePorts(imageCommand []string, inImage []rootnode.Port) {
 	s, ports := r.service, []string{}
 	for _, text := range s.config.Expose {
 		if number, proto, _ := strings.Cut(text, "/"); parsePort(number) != 0 && proto != "udp" {
@@ -239,8 +238,8 @@ func (r *Release) noteImagePorts(imageCommand []string, inImage []store.Port) {
 			}
 		}
 	}
-	if len(ports) > 0 && r.Run.Health == nil && !s.Job && !slices.ContainsFunc(r.Run.Expose, func(p store.Port) bool { return p.Proto == "tcp" }) {
+	if len(ports) > 0 && r.Run.Health == nil && !s.Job && !slices.ContainsFunc(r.Run.Expose, func(p rootnode.Port) bool { return p.Proto == "tcp" }) {
 		value := strings.Join(ports[:min(len(ports), formfile.MaxExpose)], " ")
-		r.Run.Labels = append(r.Run.Labels, store.EnvVar{Key: rootnode.ImagePortsLabel + s.Name, Value: value})
+		r.Run.Labels = append(r.Run.Labels, rootnode.EnvVar{Key: rootnode.ImagePortsLabel + s.Name, Value: value})
 	}
 }

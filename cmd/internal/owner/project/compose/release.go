@@ -18,12 +18,13 @@ import (
 	"github.com/formthefog/formation/fogvm/guestwire/seed"
 	"github.com/formthefog/formation/internal/domain"
 	"github.com/formthefog/formation/store"
+	"github.com/formthefog/formation/store/rootnode"
 	"github.com/formthefog/formation/store/run"
 )
 
 // Release is a service together with its image: the content of its pack and its variables.
 type Release struct {
-	Run       store.RunConfig
+	Run       rootnode.RunConfig
 	Files     []image.File      // for one more layer; see ExtractKept
 	Variables map[string]string // secret
 	Domains   []domain.Rule     // for the spec; they are no part of the pack
@@ -71,7 +72,7 @@ func (s *Service) NewRelease(img *image.Image) (*Release, error) {
 	if err := r.exposePorts(); err != nil {
 		return nil, err
 	}
-	if err := r.addDomains(store.Port{Port: first.Target, Proto: proto}, noPort); err != nil {
+	if err := r.addDomains(rootnode.Port{Port: first.Target, Proto: proto}, noPort); err != nil {
 		return nil, err
 	}
 	r.noteImagePorts(img.Config.Cmd, inImage)
@@ -80,7 +81,7 @@ func (s *Service) NewRelease(img *image.Image) (*Release, error) {
 	}
 	r.placeMounts()
 	if s.callsSharedVM {
-		r.Run.Labels = append(r.Run.Labels, store.EnvVar{Key: store.CallsServicesLabel, Value: "true"})
+		r.Run.Labels = append(r.Run.Labels, rootnode.EnvVar{Key: store.CallsServicesLabel, Value: "true"})
 	}
 	r.hideArguments()
 	if len(s.Secrets) > 0 { // a changed variable restarts the instance; a changed file does not
@@ -156,12 +157,12 @@ func (r *Release) placeMounts() {
 	for _, target := range sortedKeys(volumes) {
 		r.Run.Volumes = append(r.Run.Volumes, volumes[target])
 		if name := labels[target]; name != "" {
-			r.Run.Labels = append(r.Run.Labels, store.EnvVar{Key: volumeLabel + target, Value: name})
+			r.Run.Labels = append(r.Run.Labels, rootnode.EnvVar{Key: volumeLabel + target, Value: name})
 		}
 	}
 	for _, h := range s.earlierVolumes {
 		if _, used := volumes[h.Volume]; !used {
-			label := store.EnvVar{Key: retiredLabel + h.Volume}
+			label := rootnode.EnvVar{Key: retiredLabel + h.Volume}
 			if h.target != h.Volume {
 				label.Value = h.target
 			}

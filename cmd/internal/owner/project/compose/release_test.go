@@ -10,7 +10,6 @@ import (
 
 	"github.com/formthefog/formation/fogvm/build/image"
 	"github.com/formthefog/formation/internal/lists"
-	"github.com/formthefog/formation/store"
 	"github.com/formthefog/formation/store/rootnode"
 	"github.com/formthefog/formation/store/run"
 )
@@ -101,7 +100,7 @@ func TestAServiceWithoutACheckWaitsForThePortsOfItsImage(t *testing.T) {
 		"user: www": "80", "command: serve --fast": "80", "command: --fast": "80", "expose: [9000, 53/udp]": "9000 80",
 		"command: work": "", "entrypoint: /other": "", "ports: [8080:80]": "",
 	} {
-		label, _ := lists.Find(releaseOf(t, keys+"\n    healthcheck: {disable: true}", nil).Run.Labels, func(l store.EnvVar) bool { return l.Key == rootnode.ImagePortsLabel+"web" })
+		label, _ := lists.Find(releaseOf(t, keys+"\n    healthcheck: {disable: true}", nil).Run.Labels, func(l rootnode.EnvVar) bool { return l.Key == rootnode.ImagePortsLabel+"web" })
 		expectEqual(t, keys, label.Value, want)
 	}
 }
@@ -159,7 +158,7 @@ func TestCopyAtAVolumeOfTheImage(t *testing.T) {
 
 func TestChangedVolumesAreReported(t *testing.T) {
 	mount := func(list string) *Release { return releaseOf(t, "volumes: ["+list+"]\nvolumes: {vv: , ww: }", nil) }
-	old := &store.Root{Run: mount("vv:/a").Run}
+	old := &rootnode.Root{Run: mount("vv:/a").Run}
 	const at = "compose.yaml:4: "
 	for _, c := range []struct {
 		holder, mounts string
@@ -170,7 +169,7 @@ func TestChangedVolumesAreReported(t *testing.T) {
 		{"shop-old", "vv:/a", []string{at + "error: …at /a in shop-old"}},
 	} {
 		r := mount(c.mounts)
-		r.CompareVolumes(map[string]*store.Root{c.holder: old})
+		r.CompareVolumes(map[string]*rootnode.Root{c.holder: old})
 		expectFindings(t, r.Findings, c.want...)
 	}
 }

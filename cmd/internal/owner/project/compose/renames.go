@@ -5,13 +5,13 @@ import (
 	"strings"
 
 	"github.com/formthefog/formation/internal/lists"
-	"github.com/formthefog/formation/store"
+	"github.com/formthefog/formation/store/rootnode"
 	"github.com/formthefog/formation/store/run"
 )
 
 // FindRenamed returns the new services that mount the data of a service which has left the file, at the same path. The
 // keys are the instances of the former services. present is Deployed.Packs.
-func (p *Project) FindRenamed(present map[string]*store.Root) map[string]*Service {
+func (p *Project) FindRenamed(present map[string]*rootnode.Root) map[string]*Service {
 	renamed := map[string]*Service{}
 	for _, s := range p.Services {
 		if present[s.Instance] != nil || !s.CanTakeInstance() {
@@ -43,7 +43,7 @@ func mountsAt(mounts []sourceMount, h *home, targets []string) bool {
 
 // MountsDataOf reports whether a service of the file mounts a named volume or a local path whose data a pack has. A copy
 // of local files does not count.
-func (p *Project) MountsDataOf(cfg store.RunConfig) bool {
+func (p *Project) MountsDataOf(cfg rootnode.RunConfig) bool {
 	return slices.ContainsFunc(listKnownHomes(cfg), func(h *home) bool {
 		return !h.isAnonymous() && slices.ContainsFunc(p.Services, func(s *Service) bool {
 			return slices.ContainsFunc(s.sourceMounts, func(m sourceMount) bool { return m.name == h.name && !(m.local && m.readOnly) })
@@ -52,11 +52,11 @@ func (p *Project) MountsDataOf(cfg store.RunConfig) bool {
 }
 
 // NameService returns the pack of a single service as if the service had always had this name.
-func NameService(cfg store.RunConfig, service string) store.RunConfig {
+func NameService(cfg rootnode.RunConfig, service string) rootnode.RunConfig {
 	if len(cfg.Services) > 0 {
 		return cfg
 	}
-	cfg.Labels = lists.Map(cfg.Labels, func(l store.EnvVar) store.EnvVar {
+	cfg.Labels = lists.Map(cfg.Labels, func(l rootnode.EnvVar) rootnode.EnvVar {
 		if strings.HasPrefix(l.Key, inputsLabel) {
 			l.Key = inputsLabel + service
 		}

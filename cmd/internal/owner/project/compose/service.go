@@ -16,8 +16,8 @@ import (
 	"github.com/compose-spec/compose-go/v2/types"
 
 	"github.com/formthefog/formation/cmd/internal/owner/pack/checkout"
-	"github.com/formthefog/formation/store"
 	"github.com/formthefog/formation/store/formfile"
+	"github.com/formthefog/formation/store/rootnode"
 	"github.com/formthefog/formation/store/run"
 )
 
@@ -43,11 +43,11 @@ type translator struct {
 	out     *Project
 	asked   []string // the services that the command names, or else those of its profiles; with their dependencies
 
-	private  []fs.FileInfo              // files that never enter a pack
-	builds   map[string]*Build          // by service
-	previous map[string]store.RunConfig // of the present instances, by name; see Inherit
-	vms      map[string]*SharedVM       // by service
-	ports    map[int]string             // the service that has a local port
+	private  []fs.FileInfo                 // files that never enter a pack
+	builds   map[string]*Build             // by service
+	previous map[string]rootnode.RunConfig // of the present instances, by name; see Inherit
+	vms      map[string]*SharedVM          // by service
+	ports    map[int]string                // the service that has a local port
 
 	details  types.ConfigDetails
 	warnings []string               // from reading them

@@ -11,8 +11,8 @@ import (
 
 	"github.com/formthefog/formation/fogvm/build/image"
 	"github.com/formthefog/formation/internal/lists"
-	"github.com/formthefog/formation/store"
 	"github.com/formthefog/formation/store/formfile"
+	"github.com/formthefog/formation/store/rootnode"
 	"github.com/formthefog/formation/store/run"
 )
 
@@ -25,19 +25,19 @@ const (
 
 // CompareVolumes adds findings about data that the release no longer mounts, or that another instance has. present is
 // Deployed.Packs.
-func (r *Release) CompareVolumes(present map[string]*store.Root) {
+func (r *Release) CompareVolumes(present map[string]*rootnode.Root) {
 	previous := findRunConfig(present, r.service.Instance)
 	r.refuseDataOfOthers(present, listKnownHomes(previous))
 	r.reportChangedMounts(listHomes(previous))
 }
 
-func findRunConfig(present map[string]*store.Root, instance string) store.RunConfig {
-	return cmp.Or(present[instance], &store.Root{}).Run
+func findRunConfig(present map[string]*rootnode.Root, instance string) rootnode.RunConfig {
+	return cmp.Or(present[instance], &rootnode.Root{}).Run
 }
 
 // KeepUnmountedData records the homes that the release does not mount, and keeps anonymous volumes out of them. img is
 // the image of NewRelease, and present is Deployed.Packs.
-func (r *Release) KeepUnmountedData(img *image.Image, present map[string]*store.Root) error {
+func (r *Release) KeepUnmountedData(img *image.Image, present map[string]*rootnode.Root) error {
 	if r.service.vm != nil { // Combine does the same
 		return nil
 	}
@@ -56,7 +56,7 @@ func (r *Release) KeepUnmountedData(img *image.Image, present map[string]*store.
 }
 
 // AddHomes returns the pack that serves as if it recorded the homes of a release that its instance has gone back from.
-func AddHomes(serving, abandoned store.RunConfig) (store.RunConfig, error) {
+func AddHomes(serving, abandoned rootnode.RunConfig) (rootnode.RunConfig, error) {
 	known := listKnownHomes(serving)
 	for _, h := range listKnownHomes(abandoned) {
 		if h.isAnonymous() || slices.ContainsFunc(known, func(o *home) bool { return o.Place == h.Place || o.name == h.name }) {
@@ -79,7 +79,7 @@ func (r *Release) separateAnonymousVolumes(ofImage []string, dormant []*home) {
 		place := placeByName(anonymousName("", target), isTaken)
 		r.Run.Data.Hidden = append(slices.Clip(r.Run.Data.Hidden), place.Volume)
 		r.Run.Data.Views = append(slices.Clip(r.Run.Data.Views), run.View{Place: place, Path: target})
-		r.Run.Labels = slices.DeleteFunc(r.Run.Labels, func(l store.EnvVar) bool { return l.Key == retiredLabel+place.Volume })
+		r.Run.Labels = slices.DeleteFunc(r.Run.Labels, func(l rootnode.EnvVar) bool { return l.Key == retiredLabel+place.Volume })
 		return place.Volume
 	}
 	for n, v := range r.Run.Volumes {
@@ -100,7 +100,7 @@ func (r *Release) reportMount(level Level, target, format string, args ...any) {
 
 // refuseDataOfOthers refuses a name that is new to the instance, and whose data another instance has. own are the
 // instance's earlier homes.
-func (r *Release) refuseDataOfOthers(present map[string]*store.Root, own []*home) {
+func (r *Release) refuseDataOfOthers(present map[string]*rootnode.Root, own []*home) {
 	for _, h := range listHomes(r.Run) {
 		hasName := func(o *home) bool { return o.name == h.name && !(o.isDormant && isLocalName(o.name)) }
 		if h.name == "" || len(h.carry) > 0 || slices.ContainsFunc(own, func(o *home) bool { return o.name == h.name }) {
@@ -144,7 +144,7 @@ func (r *Release) KeepVolumeDisk() {
 }
 
 // isSameConfig compares as JSON, because a stored pack does not distinguish empty lists from absent ones.
-func isSameConfig(a, b store.RunConfig) (bool, error) {
+func isSameConfig(a, b rootnode.RunConfig) (bool, error) {
 	x, err := json.Marshal(a)
 	if err != nil {
 		return false, err
@@ -155,7 +155,7 @@ func isSameConfig(a, b store.RunConfig) (bool, error) {
 
 // KeepAliases keeps the old aliases, and so avoids a restart, if only aliases changed that the
 // service does not seem to use. old is its current configuration, with the same files.
-func (r *Release) KeepAliases(old store.RunConfig) error {
+func (r *Release) KeepAliases(old rootnode.RunConfig) error {
 	s, kept := r.service, r.Run
 	kept.Aliases = old.Aliases
 	if same, err := isSameConfig(kept, old); !same {

@@ -10,7 +10,7 @@ import (
 
 	"github.com/compose-spec/compose-go/v2/types"
 
-	"github.com/formthefog/formation/store"
+	"github.com/formthefog/formation/store/rootnode"
 	"github.com/formthefog/formation/store/run"
 )
 
@@ -19,10 +19,10 @@ type SharedVM struct {
 	Instance string
 	Members  []*Service // the selected ones; each comes after those that it depends on
 
-	own      string          // the service that Instance is named after; it need not be a member
-	previous store.RunConfig // of Instance; may be zero
-	data     *Service        // has the homes and volumes of all members
-	dormant  []*home         // the homes of previous that no mount reaches
+	own      string             // the service that Instance is named after; it need not be a member
+	previous rootnode.RunConfig // of Instance; may be zero
+	data     *Service           // has the homes and volumes of all members
+	dormant  []*home            // the homes of previous that no mount reaches
 	// vanished are the services of previous that have left the file. heirsOfMounts has the new service that mounts the
 	// data of such a one.
 	vanished      []string

@@ -6,7 +6,7 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/formthefog/formation/store"
+	"github.com/formthefog/formation/store/rootnode"
 	"github.com/formthefog/formation/store/run"
 )
 
@@ -23,13 +23,13 @@ type homeRecord struct {
 	File   bool   `json:"file,omitempty"`
 }
 
-func (h *home) toLabel() (store.EnvVar, error) {
+func (h *home) toLabel() (rootnode.EnvVar, error) {
 	value, err := json.Marshal(homeRecord{h.Place, h.target, h.file})
-	return store.EnvVar{Key: homeLabel + h.name, Value: string(value)}, err
+	return rootnode.EnvVar{Key: homeLabel + h.name, Value: string(value)}, err
 }
 
 // listRecordedHomes returns the homes that have a homeLabel.
-func listRecordedHomes(cfg store.RunConfig) (homes []*home) {
+func listRecordedHomes(cfg rootnode.RunConfig) (homes []*home) {
 	for _, l := range cfg.Labels {
 		var r homeRecord
 		if name, ok := strings.CutPrefix(l.Key, homeLabel); ok && json.Unmarshal([]byte(l.Value), &r) == nil {

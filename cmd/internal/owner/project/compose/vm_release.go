@@ -9,13 +9,13 @@ import (
 
 	"github.com/formthefog/formation/fogvm/build/image"
 	"github.com/formthefog/formation/internal/lists"
-	"github.com/formthefog/formation/store"
 	"github.com/formthefog/formation/store/formfile"
+	"github.com/formthefog/formation/store/rootnode"
 	"github.com/formthefog/formation/store/run"
 )
 
 // maxSharedLayers leaves room for the two layers of the base among those of a VM.
-const maxSharedLayers = store.MaxLayers - 2
+const maxSharedLayers = rootnode.MaxLayers - 2
 
 // SharedVM returns the VM that a result of ListInstances stands for, or that a service runs in. It may be nil.
 func (s *Service) SharedVM() *SharedVM { return s.vm }
@@ -89,20 +89,20 @@ func (s *Service) ListCopies() (names []string) {
 // Part is the release of a member of a SharedVM, with the layers of its image and its files.
 type Part struct {
 	*Release
-	Layers []store.Entry
+	Layers []rootnode.Entry
 }
 
 // Combine makes the release and the image of a result of ListInstances that stands for a SharedVM.
 // parts has the members with replicas, in their order. It fails with a message for the owner.
 func (s *Service) Combine(parts []Part) (*Release, *image.Image, error) {
 	r, img := &Release{Variables: map[string]string{}, service: s}, &image.Image{}
-	r.Run = store.RunConfig{VCPU: s.VCPU, MemoryBytes: s.MemoryBytes, BorrowedBytes: s.Borrowed, DiskBytes: s.DiskBytes}
+	r.Run = rootnode.RunConfig{VCPU: s.VCPU, MemoryBytes: s.MemoryBytes, BorrowedBytes: s.Borrowed, DiskBytes: s.DiskBytes}
 	r.Run.Project, r.Run.Aliases = s.project, s.Aliases
 	var names []string
 	for _, p := range parts {
 		service := s.vm.describeService(p, parts)
 		for _, layer := range p.Layers {
-			at := slices.IndexFunc(img.Layers, func(o store.Entry) bool { return o.Root == layer.Root })
+			at := slices.IndexFunc(img.Layers, func(o rootnode.Entry) bool { return o.Root == layer.Root })
 			if at < 0 {
 				at, img.Layers = len(img.Layers), append(img.Layers, layer)
 			}
@@ -177,7 +177,7 @@ func (r *Release) divideStopTime() {
 }
 
 // describeService returns a member's entry in the pack, without its layers.
-func (vm *SharedVM) describeService(p Part, parts []Part) store.Service {
+func (vm *SharedVM) describeService(p Part, parts []Part) rootnode.Service {
 	s := p.service
 	find := func(name string) *Part {
 		if at := slices.IndexFunc(parts, func(o Part) bool { return o.service.Name == name }); at >= 0 {
@@ -185,7 +185,7 @@ func (vm *SharedVM) describeService(p Part, parts []Part) store.Service {
 		}
 		return nil
 	}
-	out := store.Service{Run: p.Run, Job: s.Job}
+	out := rootnode.Service{Run: p.Run, Job: s.Job}
 	out.Run.Project, out.Run.Aliases, out.Run.Labels = "", nil, nil // the pack has them once
 	for owner, steps := find(s.network), 0; owner != nil && steps < len(parts); owner, steps = find(owner.service.network), steps+1 {
 		out.Network = owner.service.Name
@@ -215,7 +215,7 @@ func (vm *SharedVM) describeService(p Part, parts []Part) store.Service {
 }
 
 // mountImageVolume adds a VOLUME of a service's image to cfg, unless something is mounted at its path.
-func (vm *SharedVM) mountImageVolume(cfg *store.RunConfig, service string, v run.Volume, readOnly bool) {
+func (vm *SharedVM) mountImageVolume(cfg *rootnode.RunConfig, service string, v run.Volume, readOnly bool) {
 	if slices.ContainsFunc(cfg.Data.Views, func(o run.View) bool { return o.Path == v.Path }) || slices.ContainsFunc(cfg.Mounts, func(m run.Mount) bool { return m.Path == v.Path }) {
 		return
 	}
@@ -238,7 +238,7 @@ func (vm *SharedVM) mountImageVolume(cfg *store.RunConfig, service string, v run
 // addPorts exposes a member's ports on the VM, which has one address for ingress nodes.
 func (r *Release) addPorts(p Part) error {
 	for _, port := range p.Run.Expose {
-		switch at := slices.IndexFunc(r.Run.Expose, func(o store.Port) bool { return o.Port == port.Port && o.Proto == port.Proto }); {
+		switch at := slices.IndexFunc(r.Run.Expose, func(o rootnode.Port) bool { return o.Port == port.Port && o.Proto == port.Proto }); {
 		case at < 0:
 			r.Run.Expose = append(r.Run.Expose, port)
 		case port.Public && r.Run.Expose[at].Public:
@@ -282,7 +282,7 @@ func (r *Release) addSharedVolumes() error {
 			return err
 		}
 		r.Run.Labels = append(r.Run.Labels, label)
-		isShown := func(s store.Service) bool {
+		isShown := func(s rootnode.Service) bool {
 			return slices.ContainsFunc(s.Run.Data.Views, func(v run.View) bool { return isWithin(v.OnDisk(), h.OnDisk()) })
 		}
 		if slices.Contains(vm.dormant, h) && (len(vm.previous.Services) == 0 || slices.ContainsFunc(vm.previous.Services, isShown)) {

@@ -9,7 +9,7 @@ import (
 	"pgregory.net/rapid"
 
 	"github.com/formthefog/formation/fogvm/build/image"
-	"github.com/formthefog/formation/store"
+	"github.com/formthefog/formation/store/rootnode"
 	"github.com/formthefog/formation/store/run"
 )
 
@@ -59,7 +59,7 @@ func TestWhichServicesShareAVM(t *testing.T) {
 
 // releaseAll does what form up does for present instances, with an image that has VOLUME /image if
 // withVolume names the service. It returns nil for a refusal.
-func releaseAll(t *testing.T, text string, present map[string]*store.Root, withVolume string) map[string]*store.Root {
+func releaseAll(t *testing.T, text string, present map[string]*rootnode.Root, withVolume string) map[string]*rootnode.Root {
 	t.Helper()
 	p, err := loadProject(t, text, nil).Inherit(t.Context(), Deployed{Packs: present})
 	check(t, err)
@@ -71,7 +71,7 @@ func releaseAll(t *testing.T, text string, present map[string]*store.Root, withV
 		}
 		return inheritRelease(t, s, img, present)
 	}
-	next := map[string]*store.Root{}
+	next := map[string]*rootnode.Root{}
 	for _, s := range p.ListInstances() {
 		var r *Release
 		if s.vm == nil {
@@ -89,7 +89,7 @@ func releaseAll(t *testing.T, text string, present map[string]*store.Root, withV
 			r.KeepVolumeDisk()
 		}
 		p.Findings = append(p.Findings, r.Findings...)
-		next[s.Instance] = &store.Root{Name: s.Instance, Run: r.Run}
+		next[s.Instance] = &rootnode.Root{Name: s.Instance, Run: r.Run}
 	}
 	if p.IsRefused() {
 		return nil
@@ -103,7 +103,7 @@ func releaseAll(t *testing.T, text string, present map[string]*store.Root, withV
 }
 
 // findData returns the instance and the folder of its volume disk that a service sees at a path.
-func findData(packs map[string]*store.Root, service, target string) string {
+func findData(packs map[string]*rootnode.Root, service, target string) string {
 	for _, instance := range sortedKeys(packs) {
 		cfg := packs[instance].Run
 		if s := cfg.FindService(service); s != nil {
@@ -121,7 +121,7 @@ func findData(packs map[string]*store.Root, service, target string) string {
 	return ""
 }
 
-func describePacks(packs map[string]*store.Root) (all []string) {
+func describePacks(packs map[string]*rootnode.Root) (all []string) {
 	for _, name := range sortedKeys(packs) {
 		all = append(all, fmt.Sprintf("%s: %+v", name, packs[name].Run))
 	}
@@ -141,7 +141,7 @@ func TestDataStaysWhenServicesJoinAndLeave(t *testing.T) {
 	sources := []string{"aa", "bb", "./m", "./n.json"}
 	target := func(source string) string { return "/at-" + strings.TrimPrefix(source, "./") }
 	rapid.Check(t, func(r *rapid.T) {
-		var packs map[string]*store.Root
+		var packs map[string]*rootnode.Root
 		data := map[string]string{} // by source, for those that are mounted
 		for range 3 {
 			var lines []string

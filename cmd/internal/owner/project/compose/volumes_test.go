@@ -9,7 +9,7 @@ import (
 	"pgregory.net/rapid"
 
 	"github.com/formthefog/formation/fogvm/guestwire"
-	"github.com/formthefog/formation/store"
+	"github.com/formthefog/formation/store/rootnode"
 	"github.com/formthefog/formation/store/run"
 )
 
@@ -17,7 +17,7 @@ import (
 // at one of the paths.
 func TestVolumeIsKnownByItsName(t *testing.T) {
 	rapid.Check(t, func(r *rapid.T) {
-		var packs map[string]*store.Root
+		var packs map[string]*rootnode.Root
 		places, sharesAt := map[string]string{}, rapid.IntRange(0, 5).Draw(r, "the step at which a second service joins")
 		for step := range 5 {
 			sources := rapid.Permutation([]string{"aa", "bb", "./m", ""}).Draw(r, "sources")
@@ -79,9 +79,9 @@ func TestNewVolumeStandsBesideTheEarlierOne(t *testing.T) {
 
 func TestVolumesOfEarlierPacksKeepTheirData(t *testing.T) {
 	// As bac285a6 stored aa:/data, and a volume at /gone that the file had removed.
-	old := store.RunConfig{Labels: []store.EnvVar{{Key: "formation.volume:/data", Value: "aa"}, {Key: "formation.retired:/gone"}}}
+	old := rootnode.RunConfig{Labels: []rootnode.EnvVar{{Key: "formation.volume:/data", Value: "aa"}, {Key: "formation.retired:/gone"}}}
 	old.Volumes = []run.Volume{{Path: "/data", Bytes: 5 << 30}}
-	packs := map[string]*store.Root{"shop-a": {Run: old}}
+	packs := map[string]*rootnode.Root{"shop-a": {Run: old}}
 	for _, mounts := range []string{"aa:/data", "cc:/data", "aa:/data, bb:/gone"} {
 		packs = releaseAll(t, sharingFile("a: {volumes: ["+mounts+"]}"), packs, "")
 	}
@@ -103,7 +103,7 @@ func TestVolumeOfAnAbandonedReleaseKeepsItsName(t *testing.T) {
 func TestVolumeReachesAnotherServiceThroughASharedVM(t *testing.T) {
 	packs := releaseAll(t, sharingFile("a: {volumes: [aa:/data]}", "b: {}"), nil, "")
 	place, moved := findData(packs, "a", "/data"), sharingFile("a: {}", "b: {volumes: [aa:/data]}")
-	for _, from := range []map[string]*store.Root{packs, releaseAll(t, sharingFile("a: {}", "b: {}"), packs, "")} {
+	for _, from := range []map[string]*rootnode.Root{packs, releaseAll(t, sharingFile("a: {}", "b: {}"), packs, "")} {
 		if next := releaseAll(t, moved, from, ""); next != nil {
 			t.Errorf("b starts without the data of aa: %v", describePacks(next))
 		}
@@ -145,7 +145,7 @@ func TestRenamedMemberKeepsItsFilesOutsideVolumes(t *testing.T) {
 			{"b: {volumes: [aa:/data]}", ""},
 		},
 	} {
-		var packs map[string]*store.Root
+		var packs map[string]*rootnode.Root
 		for _, step := range steps {
 			file := sharingFile(append(strings.Split(step.services, "; "), db)...)
 			for range 2 {

@@ -19,6 +19,7 @@ import (
 	"github.com/formthefog/formation/fogvm/build/image"
 	"github.com/formthefog/formation/fogvm/build/squashfs"
 	"github.com/formthefog/formation/store"
+	"github.com/formthefog/formation/store/rootnode"
 	storerun "github.com/formthefog/formation/store/run"
 )
 
@@ -33,12 +34,12 @@ const (
 // servingRelease is the release that an instance runs. Its pack tells where the data is.
 type servingRelease struct {
 	appspec.Spec
-	root *store.Root
+	root *rootnode.Root
 }
 
 // listServingPacks returns the packs that the project's instances run, by name.
-func (d *Plan) listServingPacks() map[string]*store.Root {
-	packs := map[string]*store.Root{}
+func (d *Plan) listServingPacks() map[string]*rootnode.Root {
+	packs := map[string]*rootnode.Root{}
 	for name, r := range d.serving {
 		packs[name] = r.root
 	}

@@ -20,7 +20,7 @@ import (
 	"github.com/formthefog/formation/crdt/nodelabel"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/fogvm/build/image"
-	"github.com/formthefog/formation/store"
+	"github.com/formthefog/formation/store/rootnode"
 	storerun "github.com/formthefog/formation/store/run"
 )
 
@@ -60,7 +60,7 @@ func (d *Plan) inheritData(ctx context.Context, au *crdt.Author) error {
 
 // completeProject reads the releases that serve, and translates the project with them.
 func (d *Plan) completeProject(ctx context.Context, au *crdt.Author) (p *compose.Project, err error) {
-	d.packs, d.serving = map[string]*store.Root{}, map[string]servingRelease{}
+	d.packs, d.serving = map[string]*rootnode.Root{}, map[string]servingRelease{}
 	secrets, abandoned := map[string]map[string][]byte{}, map[string][][]string{}
 	for _, i := range d.present {
 		serving, err := edit.LoadServing(ctx, d.client, au, api.Instance{ID: i.ID})
@@ -111,8 +111,8 @@ func (d *Plan) completeProject(ctx context.Context, au *crdt.Author) (p *compose
 
 // readDeleted returns compose.Deployed.Deleted, and adds the secrets and layers of those instances. form down deletes
 // the instances without data, whose variables may be the keys to the data of others.
-func (d *Plan) readDeleted(ctx context.Context, au *crdt.Author, secrets map[string]map[string][]byte, layers map[string][]string) (map[string]*store.Root, error) {
-	p, packs := d.request.Project, map[string]*store.Root{}
+func (d *Plan) readDeleted(ctx context.Context, au *crdt.Author, secrets map[string]map[string][]byte, layers map[string][]string) (map[string]*rootnode.Root, error) {
+	p, packs := d.request.Project, map[string]*rootnode.Root{}
 	if key, err := d.client.Key(); err != nil || stmt.KeyOf(key) != au.Owner() {
 		return nil, err
 	}
@@ -140,15 +140,15 @@ func (d *Plan) readDeleted(ctx context.Context, au *crdt.Author, secrets map[str
 		}
 		if err != nil {
 			progress.Note(ctx, KindService, "the pack of the deleted %s is gone, so its variables are known, but not its mounted files", r.Spec.Name)
-			packs[r.Spec.Name] = &store.Root{}
+			packs[r.Spec.Name] = &rootnode.Root{}
 		}
 	}
 	return packs, nil
 }
 
-func hasCopiedFiles(cfg store.RunConfig) bool {
+func hasCopiedFiles(cfg rootnode.RunConfig) bool {
 	return slices.ContainsFunc(cfg.Mounts, func(m storerun.Mount) bool { return m.Kind == storerun.MountCopy }) ||
-		slices.ContainsFunc(cfg.Services, func(s store.Service) bool { return hasCopiedFiles(s.Run) })
+		slices.ContainsFunc(cfg.Services, func(s rootnode.Service) bool { return hasCopiedFiles(s.Run) })
 }
 
 // readPacks fills the entries of an instance in Plan.packs and Plan.serving.
@@ -178,7 +178,7 @@ func (d *Plan) readPacks(ctx context.Context, i projectInstance, serving edit.Se
 }
 
 // addAbandonedHomes adds to the pack that serves where the releases that its instance has gone back from have their data.
-func (d *Plan) addAbandonedHomes(ctx context.Context, i projectInstance, serving string, cfg store.RunConfig) (store.RunConfig, error) {
+func (d *Plan) addAbandonedHomes(ctx context.Context, i projectInstance, serving string, cfg rootnode.RunConfig) (rootnode.RunConfig, error) {
 	past := d.past[i.ID]
 	first := max(0, slices.IndexFunc(past, func(r crdt.Record) bool { return r.Spec.Pack == serving }))
 	seen := map[string]bool{serving: true}

@@ -22,7 +22,7 @@ import (
 	"github.com/formthefog/formation/crdt/names"
 	"github.com/formthefog/formation/crdt/reach"
 	"github.com/formthefog/formation/internal/domain"
-	"github.com/formthefog/formation/store"
+	"github.com/formthefog/formation/store/rootnode"
 	storerun "github.com/formthefog/formation/store/run"
 )
 
@@ -33,9 +33,9 @@ import (
 // origin is where a service ran before.
 type origin struct {
 	from   projectInstance
-	was    string           // the service's name there; "" if the member takes only a domain of its file
-	ran    appspec.Spec     // the last spec of from that ran the service
-	config *store.RunConfig // the service's there; nil if the pack of from does not tell
+	was    string              // the service's name there; "" if the member takes only a domain of its file
+	ran    appspec.Spec        // the last spec of from that ran the service
+	config *rootnode.RunConfig // the service's there; nil if the pack of from does not tell
 	member *compose.Service
 }
 
@@ -51,7 +51,7 @@ func (d *Plan) newOrigin(from projectInstance, was string, ran appspec.Spec, m *
 func (o origin) renameEntry() string { return o.member.Name + "=" + o.was + "@" + o.from.ID }
 
 // runOf returns the settings of one service of a pack.
-func runOf(pack *store.RunConfig, service string) *store.RunConfig {
+func runOf(pack *rootnode.RunConfig, service string) *rootnode.RunConfig {
 	if s := pack.FindService(service); s != nil {
 		return &s.Run
 	}
@@ -59,9 +59,9 @@ func runOf(pack *store.RunConfig, service string) *store.RunConfig {
 }
 
 // portsOf returns a spec with the ports of a pack or service.
-func portsOf(cfg *store.RunConfig) *appspec.Spec {
+func portsOf(cfg *rootnode.RunConfig) *appspec.Spec {
 	var s appspec.Spec
-	edit.SetSpecPack(&s, cid.Undef, &store.Root{Run: store.RunConfig{Expose: cfg.Expose}})
+	edit.SetSpecPack(&s, cid.Undef, &rootnode.Root{Run: rootnode.RunConfig{Expose: cfg.Expose}})
 	return &s
 }
 
@@ -106,7 +106,7 @@ func (s *service) addOrigin(o origin) {
 	s.origins, s.want.Domains.Rewritten = append(s.origins, o), append(s.want.Domains.Rewritten, o.from.ID)
 }
 
-func (d *Plan) traceMember(ctx context.Context, s *service, m *compose.Service, cfg *store.RunConfig) (err error) {
+func (d *Plan) traceMember(ctx context.Context, s *service, m *compose.Service, cfg *rootnode.RunConfig) (err error) {
 	isNew := !ship.RunsService(s.old.Spec, m.Instance)
 	for _, i := range d.present {
 		o := d.newOrigin(i, m.Name, i.Spec, m)
@@ -168,7 +168,7 @@ func (d *Plan) traceMember(ctx context.Context, s *service, m *compose.Service, 
 
 // guessPredecessors lets protection follow where nothing else does, because the file may have renamed and changed a
 // service at once. isKnown tells that a deleted instance has run m.
-func (d *Plan) guessPredecessors(s *service, m *compose.Service, cfg *store.RunConfig, isKnown bool) {
+func (d *Plan) guessPredecessors(s *service, m *compose.Service, cfg *rootnode.RunConfig, isKnown bool) {
 	var ids []string
 	for _, o := range d.listVanished(m) {
 		if o.from.ID != s.id && (!isKnown || o.from.Phase != appspec.PhaseStopped && o.ran.Generation == o.from.Generation) {
@@ -282,16 +282,16 @@ func (d *Plan) listVanished(m *compose.Service) (all []origin) {
 }
 
 // findRenamed returns the only vanished service with a domain of the new one, or else with its command and ports.
-func (d *Plan) findRenamed(vanished []origin, cfg *store.RunConfig) (origin, bool) {
+func (d *Plan) findRenamed(vanished []origin, cfg *rootnode.RunConfig) (origin, bool) {
 	hasDomain := func(o origin) bool { return sharesDomain(o.ran, o.member) }
-	isProgram := func(o origin, old *store.RunConfig) bool {
+	isProgram := func(o origin, old *rootnode.RunConfig) bool {
 		if len(o.from.listServices()) == 1 && !hasDomain(o) && slices.ContainsFunc(d.request.Project.Services, func(m *compose.Service) bool { return sharesDomain(o.ran, m) }) {
 			return false
 		}
-		had := slices.DeleteFunc(slices.Clone(old.Expose), func(p store.Port) bool { // only --public may have exposed it
+		had := slices.DeleteFunc(slices.Clone(old.Expose), func(p rootnode.Port) bool { // only --public may have exposed it
 			return p.Public && o.member.MayStayPublic() && !exposes(portsOf(cfg), p.Port) && o.member.NamesPort(d.images[imageSourceOf(o.member)], p)
 		})
-		return slices.Equal(old.Entrypoint, cfg.Entrypoint) && slices.EqualFunc(had, cfg.Expose, func(a, b store.Port) bool { return a.Port == b.Port })
+		return slices.Equal(old.Entrypoint, cfg.Entrypoint) && slices.EqualFunc(had, cfg.Expose, func(a, b rootnode.Port) bool { return a.Port == b.Port })
 	}
 	hasProgram := func(o origin) bool {
 		serving := d.serving[o.from.Name].root // the latest release may have failed for its command
@@ -313,7 +313,7 @@ func (d *Plan) findRenamed(vanished []origin, cfg *store.RunConfig) (origin, boo
 // listDeletedRelatives returns the IDs of the project's deleted instances with a service that the file no longer has:
 // those with the same web port, and for a VM's first site also the other sites. A project without instances stays
 // confidential, whatever its services are.
-func (d *Plan) listDeletedRelatives(s *service, cfg *store.RunConfig) (ids []string) {
+func (d *Plan) listDeletedRelatives(s *service, cfg *rootnode.RunConfig) (ids []string) {
 	var others []string
 	seen := map[string]bool{}
 	for _, r := range d.deleted {
@@ -430,7 +430,7 @@ func (d *Plan) listDeletedSecrets(ctx context.Context, s *service, m *compose.Se
 }
 
 // selectAddedSecrets names the secrets that belong neither to a pack, which may be nil, nor to a service's file.
-func selectAddedSecrets(all []crdt.Secret, pack *store.Root, m *compose.Service) (added []string) {
+func selectAddedSecrets(all []crdt.Secret, pack *rootnode.Root, m *compose.Service) (added []string) {
 	others := []string{sitepass.SecretName, appspec.BackupsSecret}
 	if pack != nil {
 		others = append(others, listSecretFiles(pack)...)

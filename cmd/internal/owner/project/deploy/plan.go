@@ -30,6 +30,7 @@ import (
 	"github.com/formthefog/formation/fogvm/guestwire"
 	"github.com/formthefog/formation/internal/lists"
 	"github.com/formthefog/formation/store"
+	"github.com/formthefog/formation/store/rootnode"
 	"github.com/formthefog/formation/store/run"
 )
 
@@ -75,7 +76,7 @@ type Plan struct {
 	request  UpRequest
 	packer   *packer.Packer            // only during PlanUp, while the store is open
 	present  []projectInstance         // before this run
-	packs    map[string]*store.Root    // of present, by name; only those that could be read
+	packs    map[string]*rootnode.Root // of present, by name; only those that could be read
 	serving  map[string]servingRelease // as packs
 	checkout *checkout.Checkout
 	images   map[imageSource]*image.Image
@@ -446,7 +447,7 @@ func (d *Plan) compareRelease(s *service, r *compose.Release, img *image.Image) 
 		r.Findings = append(r.Findings, s.Finding(compose.Warning, "scale",
 			fmt.Sprintf("the service goes from %d replicas to the file's %d; to keep them, set scale: %[1]d", s.old.Replicas, s.Replicas)))
 	}
-	if len(reach.PublicPorts(&s.old.Spec)) > 0 && !slices.ContainsFunc(r.Run.Expose, func(p store.Port) bool { return p.Public }) {
+	if len(reach.PublicPorts(&s.old.Spec)) > 0 && !slices.ContainsFunc(r.Run.Expose, func(p rootnode.Port) bool { return p.Public }) {
 		if d.serving[s.old.Name].root == nil && s.MayStayPublic() {
 			return unknownPortsError(s.old.Name, s.Name)
 		}

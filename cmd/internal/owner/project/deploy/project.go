@@ -33,6 +33,7 @@ import (
 	"github.com/formthefog/formation/internal/codes"
 	"github.com/formthefog/formation/internal/domain"
 	"github.com/formthefog/formation/store"
+	"github.com/formthefog/formation/store/rootnode"
 	storerun "github.com/formthefog/formation/store/run"
 )
 
@@ -205,7 +206,7 @@ func (d *Plan) compareOtherProjects(ctx context.Context, mine []appspec.Spec, p 
 }
 
 func (d *Plan) compareProject(ctx context.Context, p *compose.Project, other string, specs []appspec.Spec) (_ []compose.Finding, err error) {
-	packs := map[string]*store.Root{}
+	packs := map[string]*rootnode.Root{}
 	var domains []string
 	for _, spec := range specs {
 		if packs[spec.Name], err = readPackOf(ctx, d.client, d.packer.Store, spec); err != nil {
@@ -216,7 +217,7 @@ func (d *Plan) compareProject(ctx context.Context, p *compose.Project, other str
 	return p.CompareWith(other, packs, domain.Rules(domains))
 }
 
-func readPackOf(ctx context.Context, c *client.Client, s *store.Store, spec appspec.Spec) (*store.Root, error) {
+func readPackOf(ctx context.Context, c *client.Client, s *store.Store, spec appspec.Spec) (*rootnode.Root, error) {
 	root, err := c.ReadPackRoot(ctx, s, spec.Pack)
 	if err == nil && root == nil {
 		err = errors.New("it is a base")
@@ -230,7 +231,7 @@ func readPackOf(ctx context.Context, c *client.Client, s *store.Store, spec apps
 }
 
 // withPortsOf makes the ports private that are so in spec. A split may have left out the pack that closed them.
-func withPortsOf(spec *appspec.Spec, run store.RunConfig) store.RunConfig {
+func withPortsOf(spec *appspec.Spec, run rootnode.RunConfig) rootnode.RunConfig {
 	run.Expose, run.Services = slices.Clone(run.Expose), slices.Clone(run.Services)
 	for i, p := range run.Expose {
 		run.Expose[i].Public = p.Public && reach.IsPublic(spec, p.Proto, p.Port)

@@ -17,7 +17,7 @@ import (
 	"github.com/formthefog/formation/crdt/reach"
 	"github.com/formthefog/formation/fogvm/build/image"
 	"github.com/formthefog/formation/internal/lists"
-	"github.com/formthefog/formation/store"
+	"github.com/formthefog/formation/store/rootnode"
 	storerun "github.com/formthefog/formation/store/run"
 )
 
@@ -145,7 +145,7 @@ func (d *Plan) combineMembers(ctx context.Context, s *service) (*compose.Release
 }
 
 // listSecretFiles returns the instance's names for the secret files of a pack.
-func listSecretFiles(root *store.Root) []string {
+func listSecretFiles(root *rootnode.Root) []string {
 	all := root.Run.SecretNames()
 	for _, s := range root.Run.Services {
 		for _, name := range s.Run.SecretNames() {

@@ -23,7 +23,7 @@ import (
 	"github.com/formthefog/formation/crdt/reach"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/internal/domain"
-	"github.com/formthefog/formation/store"
+	"github.com/formthefog/formation/store/rootnode"
 )
 
 // transfer moves the domains and jobs that commands have added from a service's origin to its new instance. It
@@ -31,9 +31,9 @@ import (
 type transfer struct {
 	origin
 	client         *client.Client
-	source, target *appspec.Spec    // the same after a rename within a VM
-	pack           *store.RunConfig // of target
-	moved          []string         // for people
+	source, target *appspec.Spec       // the same after a rename within a VM
+	pack           *rootnode.RunConfig // of target
+	moved          []string            // for people
 }
 
 // moveAdditions changes two of specs, whose keys are the instances' names.
@@ -114,7 +114,7 @@ func (t *transfer) moveDomains(ctx context.Context) (err error) {
 
 // pinDomains returns the added rules of an instance that must name their port, because a service that joins its VM
 // would get their visitors.
-func pinDomains(old appspec.Spec, pack *store.RunConfig) (pinned []domain.Rule) {
+func pinDomains(old appspec.Spec, pack *rootnode.RunConfig) (pinned []domain.Rule) {
 	port, next := reach.WebPort(&old), portsOf(pack)
 	for _, r := range domain.Rules(old.Domains) {
 		if !r.FromFile && r.Port == 0 && r.Redirect == "" && exposes(next, port) && reach.WebPort(next) != port {

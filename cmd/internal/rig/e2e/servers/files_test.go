@@ -16,6 +16,7 @@ import (
 
 	"github.com/formthefog/formation/internal/testing/testwait"
 	"github.com/formthefog/formation/store"
+	"github.com/formthefog/formation/store/rootnode"
 	"github.com/formthefog/formation/store/run"
 )
 
@@ -42,7 +43,7 @@ func (l *lab) buildPacks() {
 	s, err := store.Open(store.Config{Dir: l.path("store")})
 	must(t, err)
 	defer func() { must(t, s.Close()) }()
-	image := func(kind, format string) store.Entry {
+	image := func(kind, format string) rootnode.Entry {
 		must(t, os.WriteFile(l.path(kind), bytes.Repeat([]byte(kind), 1000), 0o600))
 		e, err := s.AddImage(ctx, l.path(kind), kind, format)
 		must(t, err)
@@ -54,16 +55,16 @@ func (l *lab) buildPacks() {
 		must(t, errors.Join(s.Export(ctx, id, f), f.Close()))
 	}
 	key := ed25519.NewKeyFromSeed(make([]byte, ed25519.SeedSize))
-	base, err := s.PutBase(ctx, store.Base{
+	base, err := s.PutBase(ctx, rootnode.Base{
 		Name: "debian:12", Kernel: image("kernel", "vmlinuz"), Initrd: image("initrd", "cpio"), Modules: image("modules", "squashfs"), Rootfs: image("rootfs", "squashfs"),
 	}, key)
 	must(t, err)
 	export("base-debian12-amd64.car", base)
 	for name, volumes := range map[string][]run.Volume{"db": {{Path: "/data", Bytes: 1 << 30}}, "web": nil, "site": nil} {
-		root := store.Root{Name: name, Base: base, Layers: []store.Entry{image("layer", "squashfs")}}
+		root := rootnode.Root{Name: name, Base: base, Layers: []rootnode.Entry{image("layer", "squashfs")}}
 		root.Run.VCPU, root.Run.MemoryBytes, root.Run.DiskBytes, root.Run.Entrypoint, root.Run.Volumes = 1, 128<<20, 1<<30, []string{"/bin/true"}, volumes
 		if name == "site" {
-			root.Run.Expose = []store.Port{{Port: 80, Proto: "tcp", Public: true}}
+			root.Run.Expose = []rootnode.Port{{Port: 80, Proto: "tcp", Public: true}}
 		}
 		pack, err := s.PutPack(ctx, root, key)
 		must(t, err)

@@ -9,6 +9,7 @@ import (
 
 	"github.com/formthefog/formation/cmd/internal/owner/conn/client"
 	"github.com/formthefog/formation/store"
+	"github.com/formthefog/formation/store/rootnode"
 	storerun "github.com/formthefog/formation/store/run"
 )
 
@@ -42,18 +43,18 @@ func Replication(t *testing.T, text string) (r storerun.Replication) {
 func PutPack(t *testing.T, c *client.Client, files string) (id cid.Cid) {
 	t.Helper()
 	must(t, c.WithStore(t.Context(), func(s *store.Store) error {
-		image := func(kind, format, content string) store.Entry {
+		image := func(kind, format, content string) rootnode.Entry {
 			path := filepath.Join(t.TempDir(), kind)
 			must(t, os.WriteFile(path, []byte(content), 0o600))
 			e, err := s.AddImage(t.Context(), path, kind, format)
 			must(t, err)
 			return e
 		}
-		base, err := s.PutBase(t.Context(), store.Base{Name: "test:1", Kernel: image("kernel", "vmlinuz", "k"), Rootfs: image("rootfs", "squashfs", "r")}, OwnerKey)
+		base, err := s.PutBase(t.Context(), rootnode.Base{Name: "test:1", Kernel: image("kernel", "vmlinuz", "k"), Rootfs: image("rootfs", "squashfs", "r")}, OwnerKey)
 		must(t, err)
-		id, err = s.PutPack(t.Context(), store.Root{
-			Name: "web", Base: base, Layers: []store.Entry{image("layer", "squashfs", files)},
-			Run: store.RunConfig{VCPU: 1, MemoryBytes: 256 << 20, DiskBytes: 1 << 30, Entrypoint: []string{"/bin/true"}},
+		id, err = s.PutPack(t.Context(), rootnode.Root{
+			Name: "web", Base: base, Layers: []rootnode.Entry{image("layer", "squashfs", files)},
+			Run: rootnode.RunConfig{VCPU: 1, MemoryBytes: 256 << 20, DiskBytes: 1 << 30, Entrypoint: []string{"/bin/true"}},
 		}, OwnerKey)
 		return err
 	}))

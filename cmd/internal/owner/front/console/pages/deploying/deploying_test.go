@@ -17,7 +17,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/owner/pack/packer"
 	"github.com/formthefog/formation/cmd/internal/protocol/api"
 	"github.com/formthefog/formation/crdt/appspec"
-	"github.com/formthefog/formation/store"
+	"github.com/formthefog/formation/store/rootnode"
 	"github.com/formthefog/formation/store/run"
 )
 
@@ -150,7 +150,7 @@ func TestFewerReplicasAndChangedVolumesAreLosses(t *testing.T) {
 		"db can no longer see the data in its volume /data.":                                         {LeftVolumes: []string{"/data"}},
 		"If /data was a volume before, its data of that time hides what db has written there since.": {CoveredFolders: []string{"/data"}},
 	} {
-		p.After.Name, p.Root = "db", &store.Root{}
+		p.After.Name, p.Root = "db", &rootnode.Root{}
 		if got := strings.Join(listLosses(p), " "); got != want {
 			t.Errorf("got %q, want %q", got, want)
 		}

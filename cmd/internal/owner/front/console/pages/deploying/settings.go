@@ -21,6 +21,7 @@ import (
 	"github.com/formthefog/formation/internal/domain"
 	"github.com/formthefog/formation/internal/lists"
 	"github.com/formthefog/formation/store"
+	"github.com/formthefog/formation/store/rootnode"
 	"github.com/formthefog/formation/store/run"
 )
 
@@ -34,7 +35,7 @@ type Setting struct {
 // release is a spec with its pack. The spec is zero before an instance exists. root may be nil.
 type release struct {
 	appspec.Spec
-	root *store.Root
+	root *rootnode.Root
 }
 
 func (r *release) readRoot(ctx context.Context, c *client.Client) error {
@@ -86,7 +87,7 @@ func (r release) listMain(nameHost func(stmt.Key) string) [][2]string {
 	if r.Pack == "" {
 		return nil
 	}
-	cfg := cmp.Or(r.root, &store.Root{}).Run
+	cfg := cmp.Or(r.root, &rootnode.Root{}).Run
 	size := func(n uint64) string {
 		if n == 0 {
 			return ""
@@ -136,7 +137,7 @@ func (r release) listDetails() [][2]string {
 	pairs := [][2]string{
 		{"State", string(r.Phase)}, {"SSH keys", strings.Join(r.SSHKeys, "\n")}, {"Partition", r.Partition}, {"GPU", r.GPU},
 		{"Domain rules", strings.Join(reach.CurrentDomains(r.Domains), "\n")}, {"Working folder", cfg.Workdir}, {"Restart", cfg.Restart}, {"Init", cfg.Init},
-		{"Users", lists.Join(cfg.Users, ", ", func(u store.User) string { return u.Name })},
+		{"Users", lists.Join(cfg.Users, ", ", func(u rootnode.User) string { return u.Name })},
 	}
 	if cfg.Health != nil {
 		pairs = append(pairs, [2]string{"Health check", packer.DescribeHealth(cfg.Health)})
