@@ -57,6 +57,21 @@ func notRunKey(c doctest.Command) string {
 	return ""
 }
 
+// readDocsCommands returns the commands of all pages. After the directive "part NAME", the rest of a
+// page counts as the page PAGE#NAME, so it gets its own hosts and fixtures.
+func readDocsCommands(t *testing.T) (commands []doctest.Command) {
+	parts := map[string]string{}
+	for _, c := range doctest.Read(t, repoRoot) {
+		if name, ok := strings.CutPrefix(c.Text, "part "); ok && c.Kind == doctest.Directive {
+			parts[c.Page] = "#" + name
+			continue
+		}
+		c.Page += parts[c.Page]
+		commands = append(commands, c)
+	}
+	return commands
+}
+
 // readDocsFixtures returns, for each page that TestE2EDocs runs, the commands that prepare it.
 func readDocsFixtures(t *testing.T) map[string][]doctest.Command {
 	text, err := os.ReadFile(docsFixturesFile)
@@ -76,7 +91,7 @@ func readDocsFixtures(t *testing.T) map[string][]doctest.Command {
 func TestEveryDocumentedCommandIsRunOrListed(t *testing.T) {
 	fixtures, unused := readDocsFixtures(t), maps.Clone(docsNotRun)
 	var run, listed int
-	for _, c := range doctest.Read(t, repoRoot) {
+	for _, c := range readDocsCommands(t) {
 		switch key := notRunKey(c); {
 		case c.Kind != doctest.Block:
 		case key != "":

@@ -91,7 +91,7 @@ func runPages(t *testing.T, fixtures map[string][]doctest.Command) {
 			r.Out.URL.Host = registry.Host
 		}
 	}}
-	commands := doctest.Read(t, repoRoot)
+	commands := readDocsCommands(t)
 	for _, page := range slices.Sorted(maps.Keys(fixtures)) {
 		t.Run(filepath.Base(page), func(t *testing.T) {
 			if slices.Contains(releasePages, page) {
