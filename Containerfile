@@ -1,4 +1,4 @@
-# A Formation node with the tools that build packs. docs/how-to/run-in-a-container.md explains how to run it. The
+# A Formation node with the tools that build packs. docs/how-to/add-servers.md explains how to run it. The
 # build context is the folder with the Debian package:
 #
 #   make deb && docker build -t formation -f Containerfile dist

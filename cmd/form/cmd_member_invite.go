@@ -112,7 +112,7 @@ By default there are no limits.
 https://DOMAIN/.well-known/formation. An ingress with the root key serves it at its
 --ingress-domain. By default it lasts 30 days and admits 1000 members, each with 256K of state,
 4 instances, 8 replicas, 16 CPUs, 16G of memory and 200G of disk. To renew it, run the command
-again. See docs/how-to/use-a-public-network.md.`,
+again. See docs/how-to/admit-members.md.`,
 		Args: noArgs(),
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			if !cmd.Flags().Changed("ttl") {

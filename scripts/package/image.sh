@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # Acts as a container engine for a Containerfile, on a bare Debian that it may change.
 # scripts/fresh.sh --image runs it there, next to the package and a base image. It starts the node
-# with the privileges that docs/how-to/run-in-a-container.md lists, has it run a VM, and stops it as an engine
+# with the privileges that docs/how-to/add-servers.md lists, has it run a VM, and stops it as an engine
 # would.
 set -euo pipefail
 cd /root

@@ -43,7 +43,7 @@ var docsReplacer = strings.NewReplacer(
 	"formd state verify", "stop formd && formd state verify",
 	"formd guests stop", "stop formd && formd guests stop",
 	"form node forget old-host", "kill %?old-host && until form node ls | grep 'old-host.*dead'; do sleep 1; done && form node forget old-host",
-	// On the page about public networks, one host plays an operator, an owner and the founder.
+	// In the part about public networks, one host plays an operator, an owner and the founder.
 	"form node operator NODE", "form node operator alpha",
 	"form kit init --ticket example.org", "stop formd && export FORM_CONFIG=~/owner && form kit init --ticket example.org",
 	"form ship --on NODE", "form ship --on founder",
@@ -54,8 +54,8 @@ var docsReplacer = strings.NewReplacer(
 // docsServers maps patterns of commands that keep running to what they print once they work.
 var docsServers = map[string]string{"^formd run": "ready peer=", "^form forward": "127.0.0.1:8080", "^form events -f": "web", "^form up$": " -> web:80"}
 
-// releasePages boot many VMs for features that other tests run on real VMs too.
-var releasePages = []string{"docs/how-to/build-on-a-node.md", "docs/how-to/back-up-and-restore.md", "docs/how-to/run-a-task.md"}
+// releasePages are the pages and parts that boot many VMs for features that other tests run on real VMs too.
+var releasePages = []string{"docs/how-to/run-an-image.md#build-on-a-node", "docs/how-to/back-up-and-restore.md", "docs/how-to/schedule-jobs.md#run-a-task"}
 
 const tutorialPage = "docs/tutorial.md"
 

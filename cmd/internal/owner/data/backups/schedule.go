@@ -263,7 +263,7 @@ func describePlace(ctx context.Context, c *client.Client, node stmt.Key, i api.I
 
 func warnOfVersions(ctx context.Context, to string) {
 	progress.Warn(ctx, client.KindBackup, "the bucket of %s is versioned: it keeps deleted backups, and their space, until a lifecycle rule ends them\n"+
-		"hint: unless it has one, add a rule that expires noncurrent versions (NoncurrentVersionExpiration) and their delete markers; see docs/how-to/schedule-backups.md", to)
+		"hint: unless it has one, add a rule that expires noncurrent versions (NoncurrentVersionExpiration) and their delete markers; see docs/how-to/back-up-and-restore.md", to)
 }
 
 // SignSchedule gives an instance a schedule, without trying its place. It returns the api.BackupStatus.Schedule
