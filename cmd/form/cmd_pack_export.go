@@ -44,7 +44,7 @@ root also links to the packages, and so is another CID.`,
 	}
 	c.Flags().StringVarP(&o.out, "output", "o", "", "the CAR file to write, or - for standard output")
 	c.Flags().BoolVar(&o.noBase, "no-base", false, "omit the base; form pack import then needs the base to be present")
-	c.Flags().BoolVar(&o.forIPFS, "ipfs", false, "write a file that IPFS can pin with its signatures; older versions of form cannot import it")
+	c.Flags().BoolVar(&o.forIPFS, "ipfs", false, "write a file that IPFS can pin with its signatures")
 	c.Flags().BoolVar(&o.packages, "packages", false, "add the packages that INSTALL took, so that others can rebuild the pack")
 	return c
 }

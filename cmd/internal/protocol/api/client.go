@@ -270,7 +270,6 @@ func send[T any](ctx context.Context, c *Client, method, path string, body any) 
 	if err := json.NewDecoder(io.LimitReader(res.Body, 64*MaxBody)).Decode(&out); err != nil {
 		return out, c.transportProblem(ctx, fmt.Errorf("%s %s: %w", method, path, err))
 	}
-	fillCodes(&out)
 	return out, nil
 }
 
@@ -287,14 +286,13 @@ func stream[T any](ctx context.Context, c *Client, method, path string, body any
 			if err := json.Unmarshal(data, p); err != nil {
 				return fmt.Errorf("problem event: %w", err)
 			}
-			fillCodes(p)
+			p.fillCode()
 			return p
 		}
 		var v T
 		if err := json.Unmarshal(data, &v); err != nil {
 			return fmt.Errorf("event: %w", err)
 		}
-		fillCodes(&v)
 		return f(v)
 	})
 	var p *Problem
@@ -340,7 +338,7 @@ func (c *Client) do(ctx context.Context, method, path string, body any) (*http.R
 	if err := json.NewDecoder(io.LimitReader(res.Body, MaxBody)).Decode(p); err != nil || p.Exit == 0 {
 		return nil, Problemf(ExitFailed, "%s %s: %s", method, path, res.Status)
 	}
-	fillCodes(p)
+	p.fillCode()
 	return nil, p
 }
 

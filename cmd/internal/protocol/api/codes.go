@@ -1,12 +1,10 @@
 package api
 
 import (
-	"cmp"
 	"slices"
 
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/nodelabel"
-	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/internal/codes"
 )
 
@@ -18,40 +16,10 @@ func (i Instance) HasCode(c codes.Code) bool {
 // Protocol returns the node's protocol number; see nodelabel.Protocol. A brief list of nodes lacks the labels for it.
 func (n Node) Protocol() int { return nodelabel.ProtocolOf(n.Labels, n.Features) }
 
-// fillCodes adds the codes that an older node leaves out of an answer. Client calls it
-// on everything that it decodes, so its callers never read a text.
-func fillCodes(answer any) {
-	switch a := answer.(type) {
-	case *Instance:
-		a.Code = statusCode(a.Code, a.Reason)
-		fillEach(a.Replicas)
-	case *Replica:
-		why := codes.Why{Code: a.Code, ExitCode: a.ExitCode}.Or(a.Reason)
-		a.Code, a.ExitCode = cmp.Or(why.Code, phaseCode(crdt.ClaimPhase(a.Phase), a.Ready)), why.ExitCode
-		if a.Copies == nil {
-			a.Copies, a.Loss = []Copy{}, plan.LossEverything
-		}
-	case *Explain:
-		a.Code = statusCode(a.Code, a.Reason)
-		for _, slot := range a.Slots {
-			fillEach(slot.Claims)
-		}
-	case *Event:
-		if a.Kind == "replica.phase" {
-			a.Code = a.Code.Or(a.Detail)
-		}
-	case *Problem:
-		if a.Code = a.Code.Or(a.Detail); a.Code == "" || a.Code == codes.Other {
-			a.Code = CodeOfExit(a.Exit)
-		}
-	case *[]Instance:
-		fillEach(*a)
-	}
-}
-
-func fillEach[T any](list []T) {
-	for i := range list {
-		fillCodes(&list[i])
+// fillCode gives a problem that has no code the one that its text or its exit code implies.
+func (p *Problem) fillCode() {
+	if p.Code = p.Code.Or(p.Detail); p.Code == "" || p.Code == codes.Other {
+		p.Code = CodeOfExit(p.Exit)
 	}
 }
 

@@ -27,20 +27,14 @@ func clientOfAnswer(t *testing.T, status int, body string) *Client {
 	})
 }
 
-func TestClientFillsWhatAnOlderNodeLeavesOut(t *testing.T) {
-	list, err := clientOfAnswer(t, 200, `[{"status": "SUCCESS", "reason": "", "replicas": [
-		{"phase": "running", "ready": true}, {"phase": "fetching"}, {"phase": "unhealthy", "reason": "entrypoint was killed by signal 9"},
-		{"reason": "stopping", "code": "exited", "exit_code": 4}, {"reason": "waits for its secrets", "live": "dead"}]}]`).Instances(t.Context(), nil)
-	if err != nil {
-		t.Fatal(err)
+func TestHasCodeIgnoresDeadNodes(t *testing.T) {
+	i := Instance{Replicas: []Replica{{Code: codes.Killed}, {Code: codes.AwaitsSecrets, Live: "dead"}}}
+	if !i.HasCode(codes.Killed) || i.HasCode(codes.AwaitsSecrets) {
+		t.Error("HasCode must ignore only the dead node")
 	}
-	got := string(list[0].Code)
-	for _, r := range list[0].Replicas {
-		got += fmt.Sprintf(", %s %d", r.Code, r.ExitCode)
-	}
-	if want := "ready, ready 0, starting 0, killed 137, exited 4, waits-for-secrets 0"; got != want || !list[0].HasCode(codes.Killed) || list[0].HasCode(codes.AwaitsSecrets) {
-		t.Errorf("the codes are %q, want %q; HasCode must ignore only the dead node", got, want)
-	}
+}
+
+func TestAProblemWithoutACodeGetsTheOneThatItImplies(t *testing.T) {
 	for body, want := range map[string]codes.Code{
 		`{"detail": "GET /v1/health: no such endpoint", "exit": 3}`:      codes.NoEndpoint,
 		`{"detail": "no instance x", "exit": 3}`:                         codes.NotFound,

@@ -12,6 +12,7 @@
 package api
 
 import (
+	"encoding/json"
 	"net/netip"
 	"time"
 
@@ -506,4 +507,16 @@ type Forgotten struct {
 // DrainRequest is POST /v1/node/drain. Unix socket only.
 type DrainRequest struct {
 	Draining bool `json:"draining"`
+}
+
+// UnmarshalJSON gives a stored change of phase that has no code the one that its text implies.
+func (e *Event) UnmarshalJSON(text []byte) error {
+	type plain Event
+	if err := json.Unmarshal(text, (*plain)(e)); err != nil {
+		return err
+	}
+	if e.Kind == "replica.phase" {
+		e.Code = e.Code.Or(e.Detail)
+	}
+	return nil
 }

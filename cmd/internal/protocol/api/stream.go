@@ -149,7 +149,7 @@ func (r StreamReply) Err() error {
 	}
 	detail, hint, _ := strings.Cut(r.Error, hintPrefix)
 	p := Problemf(cmp.Or(r.Exit, ExitFailed), "%s", detail).WithHint(hint).WithCode(r.Code)
-	fillCodes(p)
+	p.fillCode()
 	return p
 }
 
