@@ -39,7 +39,7 @@ func flood(t *rapid.T, w *world, n int) (id appspec.DocID, raws [][]byte) {
 		slices.SortFunc(deps, stmt.ID.Compare)
 		d.seq++
 		val, _ := stmt.Marshal(strings.Repeat("v", rapid.SampledFrom([]int{0, 2500, 3800}).Draw(t, "size")))
-		body, err := (&specBody{Actor: ActorID{byte(dev + 1)}, Root: rootID, Ops: []appspec.Op{{fmt.Sprint("x", i%7), val}}}).encode()
+		body, err := (&specBody{Actor: ActorID{byte(dev + 1)}, Root: rootID, Ops: []appspec.Op{{Key: fmt.Sprint("x", i%7), Value: val}}}).encode()
 		if err != nil {
 			t.Fatalf("body: %v", err)
 		}
@@ -115,7 +115,7 @@ func TestDocumentBound(t *testing.T) {
 	val, _ := stmt.Marshal(strings.Repeat("v", 3500))
 	refused := 0
 	for i := range 200 { // 200 concurrent changes, one per device
-		body, err := (&specBody{Actor: ActorID{byte(i), 1}, Root: rootID, Ops: []appspec.Op{{"x", val}, {"y", val}}}).encode()
+		body, err := (&specBody{Actor: ActorID{byte(i), 1}, Root: rootID, Ops: []appspec.Op{{Key: "x", Value: val}, {Key: "y", Value: val}}}).encode()
 		if err != nil {
 			t.Fatal(err)
 		}

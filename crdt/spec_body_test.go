@@ -41,7 +41,7 @@ func TestSpecBodyCodecMatchesLibrary(t *testing.T) {
 		}
 		values := rapid.SampledFrom([][]byte{{0xf6}, {0x18, 0x64}, stmt.AppendText(nil, "text"), {0x82, 0x61, 'a', 0xa0}})
 		for k, v := range rapid.MapOfN(rapid.StringN(1, 30, appspec.MaxKey), values, 1, MaxOps).Draw(t, "ops") {
-			b.Ops = append(b.Ops, appspec.Op{k, v})
+			b.Ops = append(b.Ops, appspec.Op{Key: k, Value: v})
 		}
 		appspec.SortOps(b.Ops)
 		m := bodyModel{b.Device, b.Counter, b.Actor, b.Root, map[string]stmt.Raw{}, b.Delegates, b.Owner}
@@ -91,7 +91,7 @@ func TestOpsBetweenSpecs(t *testing.T) {
 				if err != nil {
 					t.Fatal(err)
 				}
-				vals = append(vals, appspec.Op{k, b})
+				vals = append(vals, appspec.Op{Key: k, Value: b})
 			}
 			appspec.SortOps(vals)
 			return specFrom(vals)

@@ -138,7 +138,7 @@ func (d *document) sumTurns() appspec.Turns {
 			n[g] = max(n[g], uint32(r.counts[g]))
 		}
 	}
-	return appspec.Turns{n[protectsEgress] + n[protectsIsolation] + n[protectsLifetime], n[protectsHosts], n[protectsPassword]}
+	return appspec.Turns{Fence: n[protectsEgress] + n[protectsIsolation] + n[protectsLifetime], Hosts: n[protectsHosts], Password: n[protectsPassword]}
 }
 
 // chooseRivals returns those of the losers that have the latest change of a protection or an opening.

@@ -20,7 +20,7 @@ func (w *world) signedRoot(name string, vals map[string]any) (appspec.DocID, []b
 		if err != nil {
 			w.t.Fatalf("value: %v", err)
 		}
-		ops = append(ops, appspec.Op{k, b})
+		ops = append(ops, appspec.Op{Key: k, Value: b})
 	}
 	appspec.SortOps(ops)
 	body, err := (&specBody{Ops: ops}).encode()

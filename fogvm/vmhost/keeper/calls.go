@@ -98,7 +98,7 @@ func (k *keeper) saveStatus(st vmspec.Status) error {
 	}
 	k.last = st
 	st.ShimPID, st.PID = k.shimPID, k.qemuPID()
-	return durable.WriteJSON(k.pathOf(rundir.StateFile), rundir.SavedState{st, os.Getpid()})
+	return durable.WriteJSON(k.pathOf(rundir.StateFile), rundir.SavedState{Status: st, KeeperPID: os.Getpid()})
 }
 
 func (k *keeper) ownsDisks() bool {

@@ -336,8 +336,8 @@ func (s *shim) writeCopy(ctx context.Context, m *qemuProcess, r shimwire.Request
 	}
 	volumes, disk := &diskCopy{disk: guestwire.VolumesSerial, since: r.Since}, &diskCopy{disk: guestwire.DiskSerial, since: r.DiskSince}
 	ask := keeperwire.Request{Op: keeperwire.AskCreateCopies, Bytes: r.Room, Copies: [2]keeperwire.CopyFile{
-		logged.Root:    {r.DiskName, !m.tracksChangesSince(disk.disk, disk.since)},
-		logged.Volumes: {r.Name, !m.tracksChangesSince(volumes.disk, volumes.since)},
+		logged.Root:    {Name: r.DiskName, Whole: !m.tracksChangesSince(disk.disk, disk.since)},
+		logged.Volumes: {Name: r.Name, Whole: !m.tracksChangesSince(volumes.disk, volumes.since)},
 	}}
 	created, files, err := s.keeper(ask)
 	if err != nil {

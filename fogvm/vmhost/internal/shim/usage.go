@@ -130,7 +130,8 @@ func (s *shim) reportUsage(change func()) meter.Reading {
 		change()
 	}
 	t.toldAt = time.Now()
-	reply, _, err := s.keeper(keeperwire.Request{Op: keeperwire.AskNoteUsage, Usage: keeperwire.ShimUsage{t.sum(), t.isAway || !t.hasMoved && s.spec.Arrival != nil}})
+	usage := keeperwire.ShimUsage{Traffic: t.sum(), IsAway: t.isAway || !t.hasMoved && s.spec.Arrival != nil}
+	reply, _, err := s.keeper(keeperwire.Request{Op: keeperwire.AskNoteUsage, Usage: usage})
 	if err != nil {
 		s.log.Warn("cannot report what the VM has used", "err", err)
 	}
