@@ -254,7 +254,7 @@ func appOf(i api.Instance) string {
 	switch {
 	case !strings.HasPrefix(i.Name, proxyProject):
 		return i.Name
-	case len(i.Public) > 0 && i.Desired.Phase != string(appspec.PhaseStopped):
+	case (len(i.Public) > 0 || i.Spec.Private && len(i.Spec.Expose) > 0) && i.Desired.Phase != string(appspec.PhaseStopped):
 		return proxy
 	}
 	return ""

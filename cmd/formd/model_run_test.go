@@ -59,7 +59,12 @@ var crossings = map[string]string{
 		"laptop move web 7; laptop clone twin 8; laptop delete web 9; desktop restore web 10; desktop expire-renew web 11; laptop unfence web 12",
 	"a copy is private until its owner opens it": "laptop ship web 1; laptop network web 2; laptop clone twin 3; ci open twin 4; desktop ship-files twin 5; " +
 		"laptop delete twin 6; desktop undelete twin 7; laptop open twin 8",
-	"a private app rolls back, and stays private": "laptop up shop-app 1; laptop private shop-app 2; laptop up-fresh shop-app 3; laptop rollback shop-app 4",
+	"a private app rolls back, and stays private": "laptop up shop-app 1; laptop private shop-app 2; laptop up-fresh shop-app 3; laptop rollback shop-app 4; " +
+		"desktop up-fresh shop-app 5; laptop open shop-app 6",
+	"privacy outlasts a deletion": "laptop up shop-app 1; laptop private shop-app 2; laptop down-up-fresh shop-app 3; laptop open shop-app 4; " +
+		"laptop ship web 5; laptop private web 6; laptop delete web 7; desktop ship web 8; laptop open web 9",
+	"privacy follows a service": "laptop up-alone notes-proxy 1; laptop private notes-proxy 2; laptop up-renamed notes-proxy 3; desktop up-shared notes-proxy 4; " +
+		"laptop up-alone notes-proxy 5; laptop open notes-proxy 6",
 	"an older backup gets the later privacy and networks": "laptop up shop-app 1; laptop backup shop-app 2; laptop private shop-app 3; laptop network shop-app 4; " +
 		"desktop up shop-app 5; laptop delete shop-app 6; desktop restore shop-app 7",
 	"an older backup gets a later fence": "laptop ship web 1; laptop backup web 2; laptop fence web 3; laptop delete web 4; laptop ship web 5; laptop unfence web 6; desktop restore web 7",

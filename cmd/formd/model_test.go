@@ -130,6 +130,7 @@ func (w world) after(c command) world {
 		if isNew && a.exists() { // a deletion does not end the protection of a name
 			a.birth, a.password, a.hosts = c.n, cmp.Or(a.password, former.password), cmp.Or(a.hosts, former.hosts)
 			a.narrow(former.policy)
+			a.isPrivate = a.isPrivate || former.isPrivate
 			if c.app == wiki && c.verb == "up" { // a service without volumes gets its settings back
 				a.copies = former.copies
 			}
@@ -393,10 +394,10 @@ var verbs = map[string]verb{
 	"unfence": {weight: 1, run: (*form).removeFence,
 		fits:   func(_ world, a app, _ string) bool { return a.egress != 0 || a.isIsolated },
 		effect: func(_ world, a *app, _ command) { a.egress, a.isIsolated = 0, false }},
-	"private": {weight: 1, traits: concurrent, run: (*form).makePrivate,
+	"private": {weight: 1, traits: concurrent | forProxy, run: (*form).makePrivate,
 		fits:   func(_ world, a app, _ string) bool { return a.exists() && !a.isPrivate },
 		effect: func(_ world, a *app, _ command) { a.isPrivate = true }},
-	"open": {weight: 4, run: (*form).openAgain,
+	"open": {weight: 4, traits: forProxy, run: (*form).openAgain,
 		fits:   func(_ world, a app, _ string) bool { return a.isPrivate },
 		effect: func(_ world, a *app, _ command) { a.isPrivate = false }},
 	"network":      {weight: 1, traits: concurrent, run: (*form).joinNetwork, effect: func(_ world, a *app, c command) { a.network = c.n }},

@@ -67,10 +67,15 @@ func ServedAs(spec *appspec.Spec, p Port) Port {
 }
 
 // PublicPorts returns an instance's public ports in the spec's order, without duplicates. A private instance has none.
-func PublicPorts(spec *appspec.Spec) (out []Port) {
+func PublicPorts(spec *appspec.Spec) []Port {
 	if spec.Private {
 		return nil
 	}
+	return MarkedPorts(spec)
+}
+
+// MarkedPorts returns the ports that a spec's release marks as public, also while its owner keeps the instance private.
+func MarkedPorts(spec *appspec.Spec) (out []Port) {
 	for _, word := range spec.Expose[:min(len(spec.Expose), maxExposed)] {
 		if p, ok := ParsePort(word); ok && p.Public && !slices.Contains(out, p) {
 			out = append(out, p)
@@ -95,7 +100,12 @@ func ShownPorts(spec *appspec.Spec) []string {
 
 // IsPublic reports whether a port of an instance is public.
 func IsPublic(spec *appspec.Spec, proto string, number int) bool {
-	return slices.ContainsFunc(PublicPorts(spec), func(p Port) bool { return p.Proto == proto && p.Number == number })
+	return !spec.Private && IsMarked(spec, proto, number)
+}
+
+// IsMarked reports whether a port is one of the MarkedPorts.
+func IsMarked(spec *appspec.Spec, proto string, number int) bool {
+	return slices.ContainsFunc(MarkedPorts(spec), func(p Port) bool { return p.Proto == proto && p.Number == number })
 }
 
 // SiteTLSPort is the TCP port at which a confidential guest ends the TLS of its site.

@@ -26,7 +26,7 @@ import (
 	"github.com/formthefog/formation/internal/lists"
 )
 
-// An instance that takes the place of another gets its password, hosts, fence and confidentiality with the very statement
+// An instance that takes the place of another gets its password, hosts, fence, privacy and confidentiality with the very statement
 // that lets it serve (decision 0076).
 
 // KindInherited marks the notes about what an instance gets from its predecessor.

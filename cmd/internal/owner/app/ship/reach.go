@@ -10,6 +10,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/owner/conn/client"
 	"github.com/formthefog/formation/cmd/internal/protocol/api"
 	"github.com/formthefog/formation/cmd/internal/protocol/appinfo"
+	"github.com/formthefog/formation/cmd/internal/protocol/text/progress"
 	"github.com/formthefog/formation/cmd/internal/protocol/text/usererr"
 	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/nodelabel"
@@ -138,7 +139,7 @@ func (r Reach) joinSiblings(ctx context.Context, c *client.Client, s appspec.Spe
 }
 
 // planReach chooses the networks. A port that --public names ends the privacy, unless that would open further ports.
-func (pl *planner) planReach(context.Context) (err error) {
+func (pl *planner) planReach(ctx context.Context) (err error) {
 	p, r := pl.plan, &pl.request
 	next := pl.base
 	r.Settings.Change(&next)
@@ -146,8 +147,16 @@ func (pl *planner) planReach(context.Context) (err error) {
 	if pl.networks, err = r.chooseNetworks(pl.c, &next, p.IsNew(), pl.author.Instances()); err != nil {
 		return err
 	}
+	if r.Private != nil {
+		return nil
+	}
 	named := r.Overrides.ListPublicPorts()
-	if !next.Private || r.Private != nil || len(named) == 0 {
+	from, inherits := lists.Find(p.predecessors, func(s Source) bool { return s.Spec.Private })
+	inherits = inherits && r.spec == nil && !next.Private // a restore has decided already
+	switch {
+	case len(named) == 0 && inherits:
+		return pl.inheritPrivacy(ctx, from)
+	case len(named) == 0 || !next.Private && !inherits:
 		return nil
 	}
 	for _, port := range p.Root.Run.Expose {
@@ -158,4 +167,19 @@ func (pl *planner) planReach(context.Context) (err error) {
 	}
 	r.Private = new(false)
 	return nil
+}
+
+// inheritPrivacy keeps an app private that takes the place of a private one. It closes no site that is open.
+func (pl *planner) inheritPrivacy(ctx context.Context, from Source) error {
+	if len(reach.IngressPorts(&pl.plan.Before)) == 0 {
+		pl.request.Private = new(true)
+		progress.Note(ctx, KindInherited, "%s is private, like %s\nhint: to open its public ports: {form update %[1]s --private=false}", pl.name, from)
+		return nil
+	}
+	if len(reach.MarkedPorts(&from.Spec))+len(from.Spec.Domains) == 0 {
+		return nil
+	}
+	return usererr.Errorf(api.ExitUsage, "%s is public, and would take the place of %s, which is private; nothing was changed", pl.name, from).
+		Hint("to close both, first run: {form update %s --private}", pl.name).
+		Hint("or let the private service keep a VM of its own")
 }

@@ -46,10 +46,9 @@ func ReplicasWithEarlierPack(ctx context.Context, c *client.Client, s *store.Sto
 // OpensPort reports whether next makes a port public that present has, but keeps private. Whether the whole
 // instance is private does not count, because no release changes that.
 func OpensPort(present, next appspec.Spec) bool {
-	present.Private, next.Private = false, false
-	return slices.ContainsFunc(reach.PublicPorts(&next), func(p reach.Port) bool {
+	return slices.ContainsFunc(reach.MarkedPorts(&next), func(p reach.Port) bool {
 		p.Public = false
-		return slices.Contains(present.Expose, p.String()) && !reach.IsPublic(&present, p.Proto, p.Number)
+		return slices.Contains(present.Expose, p.String()) && !reach.IsMarked(&present, p.Proto, p.Number)
 	})
 }
 

@@ -81,8 +81,7 @@ func (p *Plan) noteClosed(ctx context.Context, s appspec.Spec) {
 	if !p.isCopy() {
 		return
 	}
-	open := s
-	if open.Private = false; s.Private && len(reach.PublicPorts(&open)) > 0 {
+	if s.Private && len(reach.MarkedPorts(&s)) > 0 {
 		progress.Note(ctx, client.KindRestore, "%s is a copy, so it is private; {form forward} reaches its ports\nhint: to make them public: {form update %[1]s --private=false}", p.Name)
 	}
 	switch project := p.Source.Env[appinfo.ProjectVariable]; {

@@ -447,7 +447,7 @@ func (d *Plan) compareRelease(s *service, r *compose.Release, img *image.Image) 
 		r.Findings = append(r.Findings, s.Finding(compose.Warning, "scale",
 			fmt.Sprintf("the service goes from %d replicas to the file's %d; to keep them, set scale: %[1]d", s.old.Replicas, s.Replicas)))
 	}
-	if len(reach.PublicPorts(&s.old.Spec)) > 0 && !slices.ContainsFunc(r.Run.Expose, func(p rootnode.Port) bool { return p.Public }) {
+	if len(reach.MarkedPorts(&s.old.Spec)) > 0 && !slices.ContainsFunc(r.Run.Expose, func(p rootnode.Port) bool { return p.Public }) {
 		if d.serving[s.old.Name].root == nil && s.MayStayPublic() {
 			return unknownPortsError(s.old.Name, s.Name)
 		}

@@ -234,7 +234,7 @@ func readPackOf(ctx context.Context, c *client.Client, s *store.Store, spec apps
 func withPortsOf(spec *appspec.Spec, run rootnode.RunConfig) rootnode.RunConfig {
 	run.Expose, run.Services = slices.Clone(run.Expose), slices.Clone(run.Services)
 	for i, p := range run.Expose {
-		run.Expose[i].Public = p.Public && reach.IsPublic(spec, p.Proto, p.Port)
+		run.Expose[i].Public = p.Public && reach.IsMarked(spec, p.Proto, p.Port)
 	}
 	for i, s := range run.Services {
 		run.Services[i].Run = withPortsOf(spec, s.Run)

@@ -34,7 +34,7 @@ func (d *Plan) keepPublic(ctx context.Context, s *service, o origin) error {
 	if serving := d.serving[o.from.Name]; serving.ID == o.from.ID && ship.RunsService(serving.Spec, storerun.ServiceInstance(d.request.Project.Name, o.was)) {
 		ran = serving.Spec
 	}
-	if len(reach.PublicPorts(&ran)) == 0 || !o.member.MayStayPublic() {
+	if len(reach.MarkedPorts(&ran)) == 0 || !o.member.MayStayPublic() {
 		return nil
 	}
 	pack, err := readPackOf(ctx, d.client, d.packer.Store, ran)

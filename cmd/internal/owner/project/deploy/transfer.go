@@ -71,7 +71,7 @@ func (t *transfer) leadsToService(r domain.Rule, ports *appspec.Spec) bool {
 		return t.was == t.from.service
 	case t.config != nil: // a port of two services leads to the one that makes it public
 		had := portsOf(t.config)
-		return exposes(had, port) && reach.IsPublic(had, "tcp", port) == reach.IsPublic(&t.ran, "tcp", port)
+		return exposes(had, port) && reach.IsPublic(had, "tcp", port) == reach.IsMarked(&t.ran, "tcp", port)
 	default:
 		return exposes(ports, port) && !exposes(t.source, port)
 	}
