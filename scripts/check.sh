@@ -4,7 +4,7 @@
 . "$(dirname "$0")/env.sh"
 . scripts/suites.sh
 
-{ command -v go && command -v npm; } >/dev/null || scripts/setup.sh check
+{ command -v go && [[ $(node --version) > v26 ]]; } >/dev/null 2>&1 || scripts/setup.sh check
 start_counting "$CACHE/check"
 check_source
 if [ -n "${RACE:-}" ]; then

@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # Checks that the README's commands need no undocumented install step. It creates a bare Debian root
-# with only git, make, ca-certificates and this machine's Go, and clones the checkout into it. It
-# runs both commands there, in private mount, PID, IPC and UTS namespaces.
+# with only git, make, ca-certificates and this machine's Go and Node.js, and clones the checkout
+# into it. It runs both commands there, in private mount, PID, IPC and UTS namespaces.
 #
 #   scripts/fresh.sh                make demo && make test
 #   scripts/fresh.sh CMD...         run these commands instead, e.g. "make demo"
@@ -26,7 +26,7 @@ case ${1:-} in
 --*) die "unknown option $1" "scripts/fresh.sh [--user|--deb|--image FILE] [CMD...]" ;;
 esac
 scripts/setup.sh
-packages=git,make,ca-certificates
+packages=git,make,ca-certificates,libatomic1 # Node.js needs the last
 case $mode in
 root) home=/root ;;
 user) home=/home/dev packages+=,sudo ;;
@@ -80,6 +80,9 @@ elif [ "$mode" = image ]; then
 	cp "$containerfile" "$root/root/Containerfile"
 else
 	cp -a "$(go env GOROOT)" "$root/usr/local/go"
+	cp -L "$(command -v node)" "$root/usr/local/bin/node"
+	cp -a "$(dirname "$(readlink -f "$(command -v npm)")")/.." "$root/usr/local/lib/npm"
+	ln -s ../lib/npm/bin/npm-cli.js "$root/usr/local/bin/npm"
 	settings+=("PATH=$path:/usr/local/go/bin")
 	for name in GOPROXY GOSUMDB GONOSUMDB GONOPROXY GOPRIVATE; do
 		settings+=("$name=$(go env $name)")

@@ -41,9 +41,10 @@ if [ "$(id -u)" != 0 ] || [ "${1:-}" = test ]; then
 "
 fi
 if [ "${1:-}" = test ] || [ "${1:-}" = check ]; then
-	needs+="nodejs|node|checks the console's script, and our CAR files with an independent reader
-npm|npm|installs the programs for those checks
-"
+	# Node.js checks the console's script, reads our CAR files and runs E2B's SDK. Debian's is too old.
+	have_node=$(node -p 'parseInt(process.versions.node)' 2>/dev/null || true)
+	((${have_node:-0} >= 26)) && command -v npm >/dev/null ||
+		die "the checks need Node.js 26 or newer${have_node:+ (found $have_node)}, with npm" "get both from https://nodejs.org/en/download"
 fi
 if [ "${1:-}" = test ]; then
 	needs+="bind9-dnsutils|dig|tests our DNS server with an independent client
@@ -150,7 +151,7 @@ apt update || say "setup: apt-get update failed for some source; continuing with
 # go_package prints the first Go package of this release that is new enough.
 go_package() {
 	local package
-	for package in golang-go golang-1.{26,25,24,23,22,21}-go; do
+	for package in golang-go golang-1.{27,26,25,24,23,22,21}-go; do
 		case $(apt-cache policy "$package" | sed -n 's/^ *Candidate: *\(2:\)\{0,1\}//p') in
 		1.2[1-9]* | 1.[3-9][0-9]*)
 			echo "$package"

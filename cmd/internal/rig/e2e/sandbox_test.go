@@ -41,7 +41,7 @@ func serveSandboxes(t *testing.T, me user, flags ...string) (server *exec.Cmd, e
 
 func runSDK(t *testing.T, env []string, args ...string) string {
 	t.Helper()
-	node := exec.CommandContext(t.Context(), "node", append([]string{"--import", "./node18.js"}, args...)...)
+	node := exec.CommandContext(t.Context(), "node", args...)
 	node.Dir, node.Env, node.Stderr = "testdata/e2b", append(env, "E2B_DOMAIN=localhost"), t.Output()
 	out, err := node.Output()
 	must(t, err)
