@@ -96,23 +96,23 @@ func messageID(m *pb.Message) string {
 // few (decision 24).
 func scoreParams(r *reputation, n *rttTable) (*pubsub.PeerScoreParams, *pubsub.PeerScoreThresholds) {
 	return &pubsub.PeerScoreParams{
-			SkipAtomicValidation:      true,
-			AppSpecificScore:          func(p peer.ID) float64 { return peerScore(r.peerScore(p), n.nearnessOf(p)) },
-			AppSpecificWeight:         1,
-			BehaviourPenaltyWeight:    -1,
-			BehaviourPenaltyThreshold: 10,
-			BehaviourPenaltyDecay:     0.8,
-			DecayInterval:             10 * time.Second,
-			DecayToZero:               0.1,
-			RetainScore:               10 * time.Minute,
-		}, &pubsub.PeerScoreThresholds{
-			SkipAtomicValidation: true,
-			GossipThreshold:      -100,
-			PublishThreshold:     -200,
-			GraylistThreshold:    -300,
+		SkipAtomicValidation:      true,
+		AppSpecificScore:          func(p peer.ID) float64 { return peerScore(r.peerScore(p), n.nearnessOf(p)) },
+		AppSpecificWeight:         1,
+		BehaviourPenaltyWeight:    -1,
+		BehaviourPenaltyThreshold: 10,
+		BehaviourPenaltyDecay:     0.8,
+		DecayInterval:             10 * time.Second,
+		DecayToZero:               0.1,
+		RetainScore:               10 * time.Minute,
+	}, &pubsub.PeerScoreThresholds{
+		SkipAtomicValidation: true,
+		GossipThreshold:      -100,
+		PublishThreshold:     -200,
+		GraylistThreshold:    -300,
 
-			OpportunisticGraftThreshold: NearEnough,
-		}
+		OpportunisticGraftThreshold: NearEnough,
+	}
 }
 
 // peerScore combines reputation and nearness. Nearness never offsets a bad reputation.

@@ -17,17 +17,10 @@ import (
 	"syscall"
 
 	"github.com/formthefog/formation/cmd/form/internal/cli"
-	"github.com/formthefog/formation/cmd/form/internal/quietstart"
 	"github.com/formthefog/formation/cmd/internal/owner/pack/packer"
 	"github.com/formthefog/formation/cmd/internal/protocol/text/progress"
 	"github.com/formthefog/formation/internal/tools"
 )
-
-func init() {
-	if err := quietstart.End(); err != nil {
-		fmt.Fprintln(os.Stderr, "form: TERM:", err)
-	}
-}
 
 func main() {
 	packer.SandboxMain()

@@ -14,8 +14,7 @@ import (
 	"sync"
 	"time"
 
-	"github.com/charmbracelet/huh"
-	"github.com/charmbracelet/lipgloss"
+	"charm.land/huh/v2"
 	"golang.org/x/term"
 
 	"github.com/formthefog/formation/cmd/internal/owner/conn/client"
@@ -303,7 +302,6 @@ func (a *app) readPassword(prompt string) (string, error) {
 }
 
 func (a *app) runWizard(ctx context.Context, f *huh.Form) error {
-	lipgloss.SetHasDarkBackground(lipgloss.NewRenderer(a.stdout).HasDarkBackground()) // quietstart has put this query off
 	if screen, ok := a.stderr.(*os.File); ok {
 		if _, rows, err := term.GetSize(int(screen.Fd())); err == nil && rows == 0 { // as on a serial line; huh would show no question
 			f = f.WithWidth(80).WithHeight(20)

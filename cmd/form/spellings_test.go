@@ -79,7 +79,7 @@ func TestGroupedHelpHasEachFlagOnce(t *testing.T) {
 		c := commandAt(newRootCommand(&app{}), []string{name})
 		usage := c.UsageString()
 		c.Flags().VisitAll(func(f *pflag.Flag) {
-			if n := len(regexp.MustCompile(`(?m)^  (-.,|   ) --`+f.Name+` `).FindAllString(usage, -1)); n != 1 && !f.Hidden {
+			if n := len(regexp.MustCompile(`(?m)^  (-.,|   ) --`+f.Name+`[ \[]`).FindAllString(usage, -1)); n != 1 && !f.Hidden {
 				t.Errorf("form %s --help lists --%s %d times; see shipFlagGroups", name, f.Name, n)
 			}
 		})

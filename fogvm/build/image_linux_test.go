@@ -247,14 +247,14 @@ func TestLinksOfADockerfileNeverLeadToTheHost(t *testing.T) {
 		tar.Header{Name: "out", Typeflag: tar.TypeSymlink, Linkname: host}, tar.Header{Name: "out/written", Size: 4})})
 	linked := "FROM tiny\nRUN ln -s " + host + " /out\n"
 	for _, steps := range []string{
-		"COPY out/private /x", "RUN --mount=source=out,target=/m cat /m/private", "ADD x.tgz /x",
+		"COPY out/private /x", "RUN --mount=source=out,target=/m cat /m/private",
 		"FROM tiny\nCOPY --from=0 /out/private /x", "FROM tiny\nRUN --mount=from=0,source=/out,target=/m cat /m/private",
 	} {
 		if _, err := p.buildImage(linked + steps); err == nil {
 			t.Errorf("%s succeeded, so a link led to a file on the host", steps)
 		}
 	}
-	p.mustBuildImage(linked + "RUN --mount=type=cache,target=/out/cache true\nCOPY f /out/written")
+	p.mustBuildImage(linked + "RUN --mount=type=cache,target=/out/cache true\nCOPY f /out/written\nADD x.tgz /x")
 	if names, err := os.ReadDir(host); err != nil || len(names) != 1 {
 		t.Errorf("the build changed the host's folder, which now contains %v: %v", names, err)
 	}

@@ -122,7 +122,7 @@ func TestNoVagueNames(t *testing.T) {
 
 // frontEndOnly matches what reads the state of one process: its flags, terminal, environment or
 // working directory.
-var frontEndOnly = regexp.MustCompile(`"(flag|golang.org/x/term|github.com/(spf13|charmbracelet|schollz)/[^"]*|[^"]*/cmd/form/[^"]*)"|` +
+var frontEndOnly = regexp.MustCompile(`"(flag|golang.org/x/term|charm.land/[^"]*|github.com/(spf13|charmbracelet|schollz)/[^"]*|[^"]*/cmd/form/[^"]*)"|` +
 	`\bos\.(Getenv|LookupEnv|Environ|ExpandEnv|Getwd|Chdir|UserHomeDir|Args|Exit|Stdin|Stdout|Stderr)\b|\bfilepath\.Abs\b|\bfmt\.Print`)
 
 func TestClientServesEveryFrontEnd(t *testing.T) {

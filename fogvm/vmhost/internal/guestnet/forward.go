@@ -74,7 +74,10 @@ func (f *forwarder) attachToStack(s *stack.Stack) {
 	// further handshakes are refused at once.
 	handshakes := f.limits.tcp + 16
 	s.SetTransportProtocolHandler(tcp.ProtocolNumber, tcp.NewForwarder(s, 0, handshakes, f.openTCP).HandlePacket)
-	s.SetTransportProtocolHandler(udp.ProtocolNumber, udp.NewForwarder(s, f.openUDP).HandlePacket)
+	s.SetTransportProtocolHandler(udp.ProtocolNumber, udp.NewForwarder(s, func(r *udp.ForwarderRequest) (handled bool) {
+		f.openUDP(r)
+		return true // a refused datagram gets no ICMP answer
+	}).HandlePacket)
 }
 
 // close ends all connections and waits for them. No connection opens afterwards.

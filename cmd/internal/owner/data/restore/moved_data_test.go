@@ -53,9 +53,9 @@ func TestSignedRestoreIsWithdrawnIfTheReplicaLeaves(t *testing.T) {
 		then               func(*shiptest.Holder)
 		stays              bool
 	}{
-		"a move":                                   {replaces: true, then: moves},
-		"the holder's death":                       {replaces: true, then: dies},
-		"a new instance keeps waiting":             {then: moves, stays: true},
+		"a move":                       {replaces: true, then: moves},
+		"the holder's death":           {replaces: true, then: dies},
+		"a new instance keeps waiting": {then: moves, stays: true},
 		"a stopped one without data keeps waiting": {replaces: true, neverRan: true, then: moves, stays: true},
 	} {
 		t.Run(name, func(t *testing.T) {

@@ -14,10 +14,8 @@ import (
 	"testing"
 	"time"
 
-	//lint:ignore SA1019 it only signs the indexes of a test archive
-	"golang.org/x/crypto/openpgp"
-	//lint:ignore SA1019 as above
-	"golang.org/x/crypto/openpgp/clearsign"
+	"github.com/ProtonMail/go-crypto/openpgp"
+	"github.com/ProtonMail/go-crypto/openpgp/clearsign"
 
 	"github.com/formthefog/formation/internal/testing/imagetest"
 )
