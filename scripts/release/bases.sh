@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # Writes the bases of a release into DIR, and prints what they were made from. BIN has form and
-# form-guest-confidential. docs/how-to/release-formation.md explains BASES, MIRROR and SECURITY_MIRROR.
+# form-guest-confidential. CONTRIBUTING.md explains BASES, MIRROR and SECURITY_MIRROR.
 #
 #   scripts/release/bases.sh BIN DIR ARCH...
 . "$(dirname "$0")/../env.sh"

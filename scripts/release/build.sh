@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Writes everything that a user downloads into DIR, by default dist/release. docs/how-to/release-formation.md
+# Writes everything that a user downloads into DIR, by default dist/release. CONTRIBUTING.md
 # explains the files and the variables.
 #
 #   scripts/release/build.sh [DIR]
