@@ -19,9 +19,9 @@ func manyInstances(b *testing.B, n int) (*world, [][]byte) {
 		a := w.author(owner, nil)
 		for i := range 100 {
 			_, raws, err := a.Create(appspec.Spec{
-				Policy:   appspec.Policy{Name: fmt.Sprintf("app-%d", i), Replicas: 3},
-				Settings: appspec.Settings{Pack: testPack, VCPU: 1, MemoryBytes: 1 << 29, DiskBytes: 5 << 30, Expose: []string{"8080/tcp"}},
-				Env:      map[string]string{"PORT": "8080", "MODE": "production"},
+				Name: fmt.Sprintf("app-%d", i), Replicas: 3,
+				Pack: testPack, VCPU: 1, MemoryBytes: 1 << 29, DiskBytes: 5 << 30, Expose: []string{"8080/tcp"},
+				Env: map[string]string{"PORT": "8080", "MODE": "production"},
 			})
 			if err != nil {
 				b.Fatal(err)

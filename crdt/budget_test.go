@@ -151,9 +151,9 @@ func TestAnOwnerAtItsBudgetLosesNothingAndCanMakeRoom(t *testing.T) {
 	w := newWorld(t)
 	s := newStranger(w)
 	spec := appspec.Spec{
-		Policy:   appspec.Policy{Name: "web", Replicas: 1, SSHKeys: []string{strings.Repeat("k", 100)}},
-		Settings: appspec.Settings{Pack: testPack},
-		Env:      map[string]string{"A": "1", "B": "2"},
+		Name: "web", Replicas: 1, SSHKeys: []string{strings.Repeat("k", 100)},
+		Pack: testPack,
+		Env:  map[string]string{"A": "1", "B": "2"},
 	}
 	var ids []string
 	for {
@@ -190,7 +190,7 @@ func TestDeletionsTakeLittleOfABudget(t *testing.T) {
 	s := newStranger(newWorld(t))
 	const deletions = 2*fullPage + 10
 	for range deletions {
-		id, raws, err := s.Create(appspec.Spec{Policy: appspec.Policy{Name: "task"}, Settings: appspec.Settings{Pack: testPack}})
+		id, raws, err := s.Create(appspec.Spec{Name: "task", Pack: testPack})
 		if err := errors.Join(s.submit(raws, err), s.submit(s.Delete(id))); err != nil {
 			t.Fatal(err)
 		}
@@ -203,10 +203,7 @@ func TestDeletionsTakeLittleOfABudget(t *testing.T) {
 func TestADelegateChangesTheSpecOfAnOwnerWithABudget(t *testing.T) {
 	w := newWorld(t)
 	s := newStranger(w)
-	id, raws, err := s.Create(appspec.Spec{
-		Policy:   appspec.Policy{Name: "web", Delegates: []stmt.Key{pub("ci")}},
-		Settings: appspec.Settings{Pack: testPack},
-	})
+	id, raws, err := s.Create(appspec.Spec{Name: "web", Delegates: []stmt.Key{pub("ci")}, Pack: testPack})
 	if err := s.submit(raws, err); err != nil {
 		t.Fatal(err)
 	}

@@ -18,7 +18,7 @@ func delegated(t *testing.T) (w *world, a *Author, id string, change []byte) {
 	w = newWorld(t)
 	w.admit("olga", stmt.RoleOwner)
 	a = w.author("olga", nil)
-	id, raws, err := a.Create(appspec.Spec{Policy: appspec.Policy{Name: "hello", Replicas: 1, Delegates: []stmt.Key{pub("dee")}}})
+	id, raws, err := a.Create(appspec.Spec{Name: "hello", Replicas: 1, Delegates: []stmt.Key{pub("dee")}})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -129,7 +129,7 @@ func TestDelegateNeedsTheOwner(t *testing.T) {
 	w, a, id, _ := delegated(t)
 	d := w.delegate("dee", "olga", w.raws)
 	for name, do := range map[string]func() error{
-		"create": func() error { _, _, err := d.Create(appspec.Spec{Policy: appspec.Policy{Name: "mine"}}); return err },
+		"create": func() error { _, _, err := d.Create(appspec.Spec{Name: "mine"}); return err },
 		"delete": func() error { _, err := d.Delete(id); return err },
 		"delegates": func() error {
 			_, err := d.Set(id, func(s *appspec.Spec) { s.Delegates = append(s.Delegates, pub("eve")) })
@@ -292,7 +292,7 @@ func TestADelegateCannotTurnAnInstanceIntoATask(t *testing.T) {
 			t.Errorf("got %+v, want 2 replicas and the label %q", got, label)
 		}
 	}
-	task, raws, err := a.Create(appspec.Spec{Policy: appspec.Policy{Name: "task"}, Labels: mark})
+	task, raws, err := a.Create(appspec.Spec{Name: "task", Labels: mark})
 	apply(raws, err)
 	apply(a.Set(task, func(s *appspec.Spec) { s.Replicas = 2 }))
 	want(task, "run")

@@ -150,7 +150,7 @@ func TestManyDevices(t *testing.T) {
 	a := w.author("olga", nil)
 	s := w.state()
 	applyAll(s, w.raws)
-	id, raws, err := a.Create(appspec.Spec{Policy: appspec.Policy{Name: "hello"}})
+	id, raws, err := a.Create(appspec.Spec{Name: "hello"})
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -279,7 +279,7 @@ func TestRerootsWhenQuiet(t *testing.T) {
 	a := w.author("olga", nil)
 	now := testNow
 	a.Now = func() time.Time { return now }
-	id, _, err := a.Create(appspec.Spec{Policy: appspec.Policy{Name: "hello"}})
+	id, _, err := a.Create(appspec.Spec{Name: "hello"})
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -17,7 +17,7 @@ func gone(t testing.TB) (w *world, id string) {
 	w.admit("n1", stmt.RoleNode)
 	w.admit("n2", stmt.RoleNode)
 	w.admit("olga", stmt.RoleOwner)
-	id, raws, err := w.author("olga", nil).Create(appspec.Spec{Policy: appspec.Policy{Name: "hello"}})
+	id, raws, err := w.author("olga", nil).Create(appspec.Spec{Name: "hello"})
 	if err != nil {
 		t.Fatal(err)
 	}

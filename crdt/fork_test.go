@@ -102,7 +102,7 @@ func (o *grown) same(t *rapid.T, want *State, i int) {
 func TestForkCopiesEveryField(t *testing.T) {
 	w := newWorld(t)
 	a := w.author("olga", nil)
-	gone, raws, err := a.Create(appspec.Spec{Policy: appspec.Policy{Name: "web", Replicas: 1}})
+	gone, raws, err := a.Create(appspec.Spec{Name: "web", Replicas: 1})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -147,7 +147,7 @@ func TestForkDoesNotModifySharedData(t *testing.T) {
 		}
 		return raws
 	}
-	web, raws, err := a.Create(appspec.Spec{Policy: appspec.Policy{Name: "web", Replicas: 2}})
+	web, raws, err := a.Create(appspec.Spec{Name: "web", Replicas: 2})
 	begin = append(begin, said(raws, err)...)
 	begin = append(begin, said(a.SetSecret(web, someSecret("one", 1)))...)
 	begin = append(begin, w.admit("n1", stmt.RoleNode), w.admit("n2", stmt.RoleNode))
@@ -155,7 +155,7 @@ func TestForkDoesNotModifySharedData(t *testing.T) {
 		begin = append(begin, w.node(n, 1, 1, Node{}), w.claim(n, 1, 2, Claim{Instance: web, Owner: pub("olga"), Slot: i, Phase: ClaimRunning}, false))
 	}
 	begin = append([][]byte{w.raws[0]}, begin...)
-	_, another, err := a.Create(appspec.Spec{Policy: appspec.Policy{Name: "db", Replicas: 1}})
+	_, another, err := a.Create(appspec.Spec{Name: "db", Replicas: 1})
 	for name, then := range map[string][][]byte{
 		"another instance": said(another, err),
 		"another secret":   said(a.SetSecret(web, someSecret("two", 2))),

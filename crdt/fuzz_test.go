@@ -17,16 +17,14 @@ func seeds(f *testing.F) [][]byte {
 	w.admit("n1", stmt.RoleNode)
 	w.admit("olga", stmt.RoleOwner)
 	a := w.author("olga", nil)
-	id, raws, err := a.Create(appspec.Spec{Policy: appspec.Policy{Name: "hello"}, Env: map[string]string{"A": "1"}})
+	id, raws, err := a.Create(appspec.Spec{Name: "hello", Env: map[string]string{"A": "1"}})
 	if err != nil {
 		f.Fatal(err)
 	}
 	w.raws = append(w.raws, raws...)
 	more, err := a.Set(id, func(s *appspec.Spec) {
 		s.Replicas = 2
-		if err := s.SetFallback(&appspec.Spec{
-			Settings: appspec.Settings{Pack: fallbackPack},
-		}, []appspec.FormerSecret{{Name: "KEY"}}, time.Minute); err != nil {
+		if err := s.SetFallback(&appspec.Spec{Pack: fallbackPack}, []appspec.FormerSecret{{Name: "KEY"}}, time.Minute); err != nil {
 			f.Fatal(err)
 		}
 	})

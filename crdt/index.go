@@ -195,7 +195,7 @@ func (x *indexer) reuseItem(r rec, rank int) bool {
 // addItem adds an item for r. r.raw is nil for a forgotten node.
 func (x *indexer) addItem(subject uint64, class uint8, rank int, r rec) {
 	it := indexItem{
-		entry: entry{Subject: subject, ID: shortID(r.id[:16]), Class: class, Epoch: r.epoch, Seq: r.seq}, rank: rank,
+		Subject: subject, ID: shortID(r.id[:16]), Class: class, Epoch: r.epoch, Seq: r.seq, rank: rank,
 	}
 	if r.raw != nil {
 		it.raws = [][]byte{r.raw}
@@ -236,7 +236,7 @@ func (s *State) indexOwner(x *indexer, key stmt.Key, o *ownerState) {
 		return
 	}
 	h := sha256.Sum256(append([]byte("formation/closed/1\x00"), key[:]...))
-	it := indexItem{entry: entry{Subject: SubjectOf(stmt.KindOwner, key[:]), ID: shortID(h[:16]), Class: classClosed}, rank: rankOwner}
+	it := indexItem{Subject: SubjectOf(stmt.KindOwner, key[:]), ID: shortID(h[:16]), Class: classClosed, rank: rankOwner}
 	it.raws = o.rawStatements()
 	x.fresh = append(x.fresh, it)
 }
@@ -253,7 +253,7 @@ func (s *State) indexDoc(x *indexer, id appspec.DocID, d *document) {
 	}
 	// A frozen document has one fixed entry, so that replicas agree even if their proofs differ.
 	h := sha256.Sum256(append([]byte("formation/frozen/1\x00"), d.root.id[:]...))
-	it := indexItem{entry: entry{Subject: SubjectOf(stmt.KindSpec, id[:]), ID: shortID(h[:16]), Class: classDoc, Epoch: d.epoch}, rank: rankSpec}
+	it := indexItem{Subject: SubjectOf(stmt.KindSpec, id[:]), ID: shortID(h[:16]), Class: classDoc, Epoch: d.epoch, rank: rankSpec}
 	it.raws = rawsOf(d.storedRecords())
 	x.fresh = append(x.fresh, it)
 }

@@ -19,7 +19,7 @@ type limitedKind struct {
 
 var (
 	limitedInstances = limitedKind{"instances", MaxInstances, func(a *Author, name string) ([][]byte, error) {
-		_, raws, err := a.Create(appspec.Spec{Policy: appspec.Policy{Name: name}})
+		_, raws, err := a.Create(appspec.Spec{Name: name})
 		return raws, err
 	}, func(v *View) int { return len(v.Instances()) }}
 
@@ -41,7 +41,7 @@ func addSecretAnywhere(a *Author, name string) ([][]byte, error) {
 			return a.SetSecret(s.ID, someSecret(name, 1))
 		}
 	}
-	id, raws, err := a.Create(appspec.Spec{Policy: appspec.Policy{Name: name}})
+	id, raws, err := a.Create(appspec.Spec{Name: name})
 	more, secretErr := a.SetSecret(id, someSecret(name, 1))
 	return append(raws, more...), errors.Join(err, secretErr)
 }
@@ -130,7 +130,7 @@ func TestCommandsAtTheSameMomentNeverCloseTheirOwner(t *testing.T) {
 	c := twoEmptyNodes(t)
 	node, accepted := c.nodes[0], 0
 	for range MaxInstances {
-		if _, raws, err := c.laptop(1).Create(appspec.Spec{Policy: appspec.Policy{Name: "box"}}); node.CheckRounds(c.peek(raws)) == nil {
+		if _, raws, err := c.laptop(1).Create(appspec.Spec{Name: "box"}); node.CheckRounds(c.peek(raws)) == nil {
 			c.submit(0, raws, err)
 			accepted++
 		}

@@ -93,7 +93,7 @@ func TestQuotasHoldTheLowestNames(t *testing.T) {
 	a := w.author("olga", nil)
 	var docs []appspec.DocID
 	for range 6 { // the first is listed, the rest are not
-		id, raws, err := a.Create(appspec.Spec{Policy: appspec.Policy{Name: "a"}})
+		id, raws, err := a.Create(appspec.Spec{Name: "a"})
 		if err != nil {
 			t.Fatal(err)
 		}

@@ -18,7 +18,7 @@ func TestAnOwnersFenceNarrowsItsInstances(t *testing.T) {
 	}{
 		"an open instance": {fence.Closed, appspec.Spec{}, fence.Closed, quota},
 		"a wider list": {below, appspec.Spec{
-			Policy: appspec.Policy{Fence: fence.Fence{Egress: "b.test,x.a.test", Expires: 9}},
+			Fence: fence.Fence{Egress: "b.test,x.a.test", Expires: 9},
 		}, fence.Fence{Egress: "x.a.test", Expires: 9}, quota},
 		"only the label":     {below, appspec.Spec{Labels: map[string]string{fence.Label: fence.Kept}}, fence.Closed, quota},
 		"an unreadable list": {fence.Fence{Egress: "a.test:443"}, appspec.Spec{}, fence.Fence{Egress: fence.None}, stmt.Nothing},

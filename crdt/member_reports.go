@@ -91,7 +91,7 @@ func (s Local) Invites() []InviteState {
 	all := map[stmt.Key]*InviteState{}
 	of := func(key stmt.Key) *InviteState {
 		if all[key] == nil {
-			all[key] = &InviteState{InviteBody: stmt.InviteBody{Invite: key}}
+			all[key] = &InviteState{Invite: key}
 		}
 		return all[key]
 	}

@@ -39,7 +39,7 @@ func TestOwnerStatementsAreOrdered(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		a, b, c := drawOwnerBody(t), drawOwnerBody(t), drawOwnerBody(t)
 		of := func(n byte, b ownerBody) *ownerStmt {
-			return &ownerStmt{rec: rec{id: stmt.ID{n}}, body: b, pages: b.pageBits(), opaque: rapid.IntRange(0, 4).Draw(t, "opaque") == 0}
+			return &ownerStmt{id: stmt.ID{n}, body: b, pages: b.pageBits(), opaque: rapid.IntRange(0, 4).Draw(t, "opaque") == 0}
 		}
 		if a.subsumes(b) && b.subsumes(c) && !a.subsumes(c) {
 			t.Fatalf("not transitive: %+v, %+v, %+v", a, b, c)

@@ -59,7 +59,7 @@ func TestMeshStatementsIncludeRemovals(t *testing.T) {
 	w.admit("olga", stmt.RoleOwner)
 	w.admit("n1", stmt.RoleNode)
 	a := w.author("olga", nil)
-	id, created, err := a.Create(appspec.Spec{Policy: appspec.Policy{Name: "hello"}})
+	id, created, err := a.Create(appspec.Spec{Name: "hello"})
 	if err != nil {
 		t.Fatal(err)
 	}

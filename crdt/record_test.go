@@ -24,11 +24,7 @@ type recorded struct {
 func newRecorded(w *world, budget uint64) *recorded {
 	w.member(stmt.MemberBody{Key: pub("olga"), Role: stmt.RoleOwner, Budget: budget})
 	r := &recorded{world: w, olga: w.author("olga", nil)}
-	_, raws, err := r.olga.Create(appspec.Spec{
-		Policy:   appspec.Policy{Name: "web", Delegates: []stmt.Key{pub("ci")}},
-		Settings: appspec.Settings{Pack: testPack},
-		Env:      map[string]string{"A": ""},
-	})
+	_, raws, err := r.olga.Create(appspec.Spec{Name: "web", Delegates: []stmt.Key{pub("ci")}, Pack: testPack, Env: map[string]string{"A": ""}})
 	r.keep(raws, err)
 	r.spec = r.olga.Instances()[0]
 	return r
@@ -130,7 +126,7 @@ func TestRecordsConvergeInWhatABudgetLeaves(t *testing.T) {
 			r.keep(r.olga.Delete(r.spec.ID))
 			r.keep(r.olga.SignRecord(Record{Number: 1, Spec: r.spec, Deleted: true}))
 		}
-		_, raws, err := r.olga.Create(appspec.Spec{Policy: appspec.Policy{Name: "later"}, Settings: appspec.Settings{Pack: testPack}})
+		_, raws, err := r.olga.Create(appspec.Spec{Name: "later", Pack: testPack})
 		r.keep(raws, err)
 		a, b, older := r.state(), r.state(), r.state()
 		applyAll(a, slices.Concat(shuffled(t, r.raws), r.raws))

@@ -27,28 +27,22 @@ var releasedOwner = pub("olga")
 // releasedSpec sets every field that bac285a6 signs, except Grant, which excludes a fence.
 func releasedSpec() appspec.Spec {
 	s := appspec.Spec{
-		Policy: appspec.Policy{
-			Name: "shop", Replicas: 3, SSHKeys: []string{"ssh-ed25519 AAAA olga"}, KitKeys: []string{"kit"}, Region: "eu",
-			Voters: []stmt.Key{pub("n1"), pub("n2"), pub("n3")}, Operators: []stmt.Key{pub("n1")}, AnyHost: true,
-			PackProofs: []string{"proof"}, PublicChain: true, Sleep: 300, Replicate: appspec.ReplicateSync, Copies: 4,
-			Needs: []string{"db"}, Backups: appspec.Backups{Seconds: 3600, Keep: "last=7"}, JobsPaused: true,
-			Delegates: []stmt.Key{pub("ci")}, Unknown: map[string][]byte{"later": {0x07}},
-		},
-		Settings: appspec.Settings{
-			Pack: testPack, VCPU: 2, MemoryBytes: 1 << 30, Reservation: appspec.Reservation{Bytes: 1 << 28, Of: 1 << 30},
-			DiskBytes: 7 << 30, Disk: "second.5", GPU: "a100:1", Expose: []string{"80/tcp public", "53/udp"},
-			Partition: appspec.PartitionFence,
-		},
-		Orders: appspec.Orders{
-			Phase: appspec.PhaseStopped, Restart: 4, Recreate: 5, Leaving: []stmt.Key{pub("n2")}, Paused: true,
-			HeldFor: []string{"$TOKEN"}, Moves: map[int]appspec.Move{0: {ID: "move", To: pub("n3")}},
-			Takeovers: map[int]appspec.Takeover{1: {Node: pub("n2"), Era: 2, After: 9, AcceptLoss: true, Restore: "upload", Floor: 8}},
-			Restores:  map[int]appspec.Restore{2: {ID: "upload", Command: "form restore shop.backup", On: pub("n1"), Required: true}},
-		},
-		Term:    6,
-		Env:     map[string]string{"COLOUR": "blue", "NEW": "1"},
-		Domains: []string{"shop.test"},
-		Labels:  map[string]string{"disk": "ssd", "formd.volumes": "kept"},
+		Name: "shop", Replicas: 3, SSHKeys: []string{"ssh-ed25519 AAAA olga"}, KitKeys: []string{"kit"}, Region: "eu",
+		Voters: []stmt.Key{pub("n1"), pub("n2"), pub("n3")}, Operators: []stmt.Key{pub("n1")}, AnyHost: true,
+		PackProofs: []string{"proof"}, PublicChain: true, Sleep: 300, Replicate: appspec.ReplicateSync, Copies: 4,
+		Needs: []string{"db"}, Backups: appspec.Backups{Seconds: 3600, Keep: "last=7"}, JobsPaused: true,
+		Delegates: []stmt.Key{pub("ci")}, Unknown: map[string][]byte{"later": {0x07}},
+		Pack: testPack, VCPU: 2, MemoryBytes: 1 << 30, Reservation: appspec.Reservation{Bytes: 1 << 28, Of: 1 << 30},
+		DiskBytes: 7 << 30, Disk: "second.5", GPU: "a100:1", Expose: []string{"80/tcp public", "53/udp"},
+		Partition: appspec.PartitionFence,
+		Phase:     appspec.PhaseStopped, Restart: 4, Recreate: 5, Leaving: []stmt.Key{pub("n2")}, Paused: true,
+		HeldFor: []string{"$TOKEN"}, Moves: map[int]appspec.Move{0: {ID: "move", To: pub("n3")}},
+		Takeovers: map[int]appspec.Takeover{1: {Node: pub("n2"), Era: 2, After: 9, AcceptLoss: true, Restore: "upload", Floor: 8}},
+		Restores:  map[int]appspec.Restore{2: {ID: "upload", Command: "form restore shop.backup", On: pub("n1"), Required: true}},
+		Term:      6,
+		Env:       map[string]string{"COLOUR": "blue", "NEW": "1"},
+		Domains:   []string{"shop.test"},
+		Labels:    map[string]string{"disk": "ssd", "formd.volumes": "kept"},
 		Jobs: map[string]appspec.Job{
 			"sweep": {Cron: "0 3 * * *", Zone: "Europe/Berlin", Command: []string{"sweep", "-v"}, Seconds: 60, Service: "web", FromPack: true, Added: 1},
 		},
@@ -58,9 +52,7 @@ func releasedSpec() appspec.Spec {
 		From: 1, For: s.ReleaseID(), Seconds: 120, Restart: 2, Recreate: 3, Borrowed: 1 << 27, NewEnv: []string{"NEW"},
 		SSHKeys: []string{"ssh-ed25519 BBBB olga"}, OtherKeys: true, OtherJobs: true,
 		Secrets: []appspec.FormerSecret{{Name: "TOKEN", Env: true, Sum: slices.Repeat([]byte{1}, 32)}},
-		Settings: appspec.Settings{
-			Pack: releasedFormerPack, Disk: "first.3", VCPU: 1, MemoryBytes: 1 << 29, DiskBytes: 6 << 30, Expose: []string{"80/tcp"},
-		},
+		Pack:    releasedFormerPack, Disk: "first.3", VCPU: 1, MemoryBytes: 1 << 29, DiskBytes: 6 << 30, Expose: []string{"80/tcp"},
 		Env:  map[string]string{"COLOUR": "red"},
 		Jobs: map[string]appspec.Job{"mail": {Cron: "@daily", Command: []string{"mail"}, FromPack: true}},
 	}
@@ -69,15 +61,13 @@ func releasedSpec() appspec.Spec {
 
 func releasedConfidentialSpec() appspec.Spec {
 	return appspec.Spec{
-		Policy: appspec.Policy{
-			Name: "vault", Replicas: 1, Grant: &appspec.Grant{
-				Simulated: true, Time: 1_750_000_000, Firmware: map[string]appspec.FirmwareLevels{"milan": {Boot: 1, TEE: 2, SNP: 3, Microcode: 4}},
-				Chips: [][]byte{{1, 2}}, RevocationLists: [][]byte{{3, 4}}, PlainPeers: []string{"shop"},
-				Slots: []appspec.SlotGrant{{Slot: 1, Rewinds: 2, Filled: true, FormerKey: []byte{5, 6}}},
-			},
+		Name: "vault", Replicas: 1, Grant: &appspec.Grant{
+			Simulated: true, Time: 1_750_000_000, Firmware: map[string]appspec.FirmwareLevels{"milan": {Boot: 1, TEE: 2, SNP: 3, Microcode: 4}},
+			Chips: [][]byte{{1, 2}}, RevocationLists: [][]byte{{3, 4}}, PlainPeers: []string{"shop"},
+			Slots: []appspec.SlotGrant{{Slot: 1, Rewinds: 2, Filled: true, FormerKey: []byte{5, 6}}},
 		},
-		Settings: appspec.Settings{Pack: testPack},
-		Orders:   appspec.Orders{Phase: appspec.PhaseRunning},
+		Pack:  testPack,
+		Phase: appspec.PhaseRunning,
 	}
 }
 

@@ -13,7 +13,7 @@ func TestARevocationKeepsTheSignOfANodesData(t *testing.T) {
 	w, node := newWorld(t), pub("n1")
 	w.admit("n1", stmt.RoleNode)
 	w.admit("olga", stmt.RoleOwner)
-	id, raws, err := w.author("olga", nil).Create(appspec.Spec{Policy: appspec.Policy{Name: "db", Replicate: appspec.ReplicateSync}})
+	id, raws, err := w.author("olga", nil).Create(appspec.Spec{Name: "db", Replicate: appspec.ReplicateSync})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -38,12 +38,9 @@ func TestARevocationKeepsTheSignOfANodesData(t *testing.T) {
 		"any host":                   {appspec.Spec{}, 0, 1},
 		"a slot that never started":  {appspec.Spec{}, 1, 0},
 		"a slot whose data survives": {appspec.Spec{}, 2, 0},
-		"a named host":               {appspec.Spec{Policy: appspec.Policy{Operators: []stmt.Key{node}}}, 0, 1},
-		"a leaving host": {appspec.Spec{
-			Policy: appspec.Policy{Operators: []stmt.Key{pub("n2")}},
-			Orders: appspec.Orders{Leaving: []stmt.Key{node}},
-		}, 0, 1},
-		"no host": {appspec.Spec{Policy: appspec.Policy{Operators: []stmt.Key{pub("n2")}}}, 0, 0},
+		"a named host":               {appspec.Spec{Operators: []stmt.Key{node}}, 0, 1},
+		"a leaving host":             {appspec.Spec{Operators: []stmt.Key{pub("n2")}, Leaving: []stmt.Key{node}}, 0, 1},
+		"no host":                    {appspec.Spec{Operators: []stmt.Key{pub("n2")}}, 0, 0},
 	} {
 		tt.spec.ID = id
 		for _, s := range []*State{witness, newcomer} {

@@ -84,7 +84,7 @@ func aim(a *Author) *Author {
 
 // add returns "" if the owner or the node refuses the instance.
 func (c *churn) add(a *Author, node int) string {
-	id, raws, err := aim(a).Create(appspec.Spec{Policy: appspec.Policy{Name: "box"}})
+	id, raws, err := aim(a).Create(appspec.Spec{Name: "box"})
 	if errors.Is(err, ErrQuota) || c.nodes[node].CheckRounds(c.peek(raws)) != nil {
 		return ""
 	}
@@ -387,7 +387,7 @@ func TestNodeThatHidesAllOthersCannotEndAnApp(t *testing.T) {
 	app := c.add(c.laptop(honest), honest)
 	for range 20 {
 		a := c.laptop(hostile)
-		id, raws, err := aim(a).Create(appspec.Spec{Policy: appspec.Policy{Name: "box"}, Labels: map[string]string{TasksLabel: "1"}})
+		id, raws, err := aim(a).Create(appspec.Spec{Name: "box", Labels: map[string]string{TasksLabel: "1"}})
 		c.submit(hostile, raws, err)
 		c.remove(a, hostile, id)
 		raws, err = a.Compact([][][]byte{c.nodes[hostile].OwnerStatements(a.owner)})

@@ -87,9 +87,7 @@ func TestScopesDecideWhichInstancesAKeyMayChange(t *testing.T) {
 	w := newWorld(t)
 	w.admit("olga", stmt.RoleOwner)
 	a := w.author("olga", nil)
-	ids := map[string]string{"web": w.createSpec(a, appspec.Spec{
-		Policy: appspec.Policy{Name: "web"},
-	}), "db": w.createSpec(a, appspec.Spec{Policy: appspec.Policy{Name: "db"}})}
+	ids := map[string]string{"web": w.createSpec(a, appspec.Spec{Name: "web"}), "db": w.createSpec(a, appspec.Spec{Name: "db"})}
 	changeable := func() (names []string) {
 		for _, name := range []string{"db", "later", "web"} {
 			if _, err := w.delegate("ci", "olga", w.raws).Set(ids[name], func(s *appspec.Spec) { s.Restart++ }); err == nil {
@@ -107,7 +105,7 @@ func TestScopesDecideWhichInstancesAKeyMayChange(t *testing.T) {
 			t.Errorf("a key that may %s changes %v", step.may, got)
 		}
 	}
-	ids["later"] = w.createSpec(a, appspec.Spec{Policy: appspec.Policy{Name: "later"}})
+	ids["later"] = w.createSpec(a, appspec.Spec{Name: "later"})
 	if got := changeable(); len(got) != 3 {
 		t.Errorf("after another instance was created, it changes %v", got)
 	}
@@ -116,7 +114,7 @@ func TestScopesDecideWhichInstancesAKeyMayChange(t *testing.T) {
 	}
 	// Without the label, the root key could add hosts.
 	ids["named"] = w.createSpec(a, appspec.Spec{
-		Policy: appspec.Policy{Name: "named", Operators: []stmt.Key{pub("n1")}},
+		Name: "named", Operators: []stmt.Key{pub("n1")},
 		Labels: map[string]string{appspec.HostsLabel: appspec.HostsNamed},
 	})
 	if _, err := w.delegate("ci", "olga", w.raws).Set(ids["named"], func(s *appspec.Spec) { s.Labels = nil }); !errors.Is(err, ErrNotOwner) {
@@ -133,5 +131,5 @@ func TestNoScopeCanKeepTheOwnerFromCreatingAnInstance(t *testing.T) {
 	if _, err := a.SetDevice(Device{Key: pub("one more"), May: "all"}); !errors.Is(err, stmt.ErrInvalid) {
 		t.Errorf("a ninth key that may deploy web: %v", err)
 	}
-	w.createSpec(a, appspec.Spec{Policy: appspec.Policy{Name: "web"}})
+	w.createSpec(a, appspec.Spec{Name: "web"})
 }

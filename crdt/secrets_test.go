@@ -50,7 +50,7 @@ func TestSecretsAgreeWithTheModel(t *testing.T) {
 	w := newWorld(t)
 	w.admit("olga", stmt.RoleOwner)
 	a := w.author("olga", nil)
-	id, created, err := a.Create(appspec.Spec{Policy: appspec.Policy{Name: "hello"}})
+	id, created, err := a.Create(appspec.Spec{Name: "hello"})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -109,7 +109,7 @@ func withSecret(t *testing.T) (w *world, a *Author, id string, raws, set [][]byt
 	w = newWorld(t)
 	w.admit("olga", stmt.RoleOwner)
 	a = w.author("olga", nil)
-	id, raws, err := a.Create(appspec.Spec{Policy: appspec.Policy{Name: "hello"}})
+	id, raws, err := a.Create(appspec.Spec{Name: "hello"})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -205,7 +205,7 @@ func TestSecretNamesAreBounded(t *testing.T) {
 	w := newWorld(t)
 	w.admit("olga", stmt.RoleOwner)
 	a := w.author("olga", nil)
-	id, created, err := a.Create(appspec.Spec{Policy: appspec.Policy{Name: "hello"}})
+	id, created, err := a.Create(appspec.Spec{Name: "hello"})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -246,7 +246,7 @@ func TestSecretsOfOneOwnerAreBounded(t *testing.T) {
 	var all []key
 	var secrets []*stmt.Statement
 	for range maxStoredSecrets/maxSecretNames + 2 {
-		id, raws, err := a.Create(appspec.Spec{Policy: appspec.Policy{Name: "hello"}})
+		id, raws, err := a.Create(appspec.Spec{Name: "hello"})
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -299,7 +299,7 @@ func TestSecretsOfOneOwnerAreBounded(t *testing.T) {
 func TestAuthorsSecrets(t *testing.T) {
 	w := newWorld(t)
 	a := w.author("olga", nil)
-	id, raws, err := a.Create(appspec.Spec{Policy: appspec.Policy{Name: "hello"}})
+	id, raws, err := a.Create(appspec.Spec{Name: "hello"})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -344,7 +344,7 @@ func TestClaimStatementsProveTheClaims(t *testing.T) {
 	w.admit("n1", stmt.RoleNode)
 	w.admit("n2", stmt.RoleNode)
 	a := w.author("olga", nil)
-	id, created, err := a.Create(appspec.Spec{Policy: appspec.Policy{Name: "hello"}})
+	id, created, err := a.Create(appspec.Spec{Name: "hello"})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -389,7 +389,7 @@ func TestMeshStatementsProveAnOwnersMesh(t *testing.T) {
 			ids := map[string]string{}
 			for _, owner := range []string{"olga", "otto"} {
 				a := w.author(owner, nil)
-				id, created, err := a.Create(appspec.Spec{Policy: appspec.Policy{Name: "hello"}})
+				id, created, err := a.Create(appspec.Spec{Name: "hello"})
 				if err != nil {
 					t.Fatal(err)
 				}
@@ -427,7 +427,7 @@ func TestASecretKeepsItsTimeUntilItsValueChanges(t *testing.T) {
 	w := newWorld(t)
 	w.admit("olga", stmt.RoleOwner)
 	a := w.author("olga", nil)
-	id, _, err := a.Create(appspec.Spec{Policy: appspec.Policy{Name: "hello"}})
+	id, _, err := a.Create(appspec.Spec{Name: "hello"})
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -41,10 +41,7 @@ func TestAFallbackOutlastsConcurrentChanges(t *testing.T) {
 		"plain restart and scale":     {[]func(*appspec.Spec){restart, scale}, false},
 	} {
 		w := newWorld(t)
-		id, base, err := w.author("owner", nil).Create(appspec.Spec{
-			Policy:   appspec.Policy{Name: "web", Replicas: 1},
-			Settings: appspec.Settings{Pack: fallbackPack},
-		})
+		id, base, err := w.author("owner", nil).Create(appspec.Spec{Name: "web", Replicas: 1, Pack: fallbackPack})
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -84,7 +81,7 @@ func TestAFallbackOutlastsConcurrentChanges(t *testing.T) {
 
 func TestARotatedSecretLeavesTheFallbackOfAConcurrentRelease(t *testing.T) {
 	w := newWorld(t)
-	first := appspec.Spec{Policy: appspec.Policy{Name: "web", Replicas: 1}, Settings: appspec.Settings{Pack: fallbackPack}}
+	first := appspec.Spec{Name: "web", Replicas: 1, Pack: fallbackPack}
 	id, base, err := w.author("owner", nil).Create(first)
 	if err != nil {
 		t.Fatal(err)

@@ -21,13 +21,11 @@ func TestSignedFallbackGivesThePreviousReleaseBack(t *testing.T) {
 		words := rapid.SampledFrom([]string{"a", "b", "c"})
 		release := rapid.Custom(func(t *rapid.T) appspec.Spec {
 			return appspec.Spec{
-				Policy: appspec.Policy{Name: "web", SSHKeys: rapid.SliceOf(words).Draw(t, "keys")},
-				Settings: appspec.Settings{
-					Pack: fallbackPack, Disk: words.Draw(t, "disk"), VCPU: rapid.IntRange(0, 2).Draw(t, "cpus"),
-					Expose: rapid.SliceOf(words).Draw(t, "ports"),
-				},
-				Orders: appspec.Orders{Restart: rapid.Uint64Max(2).Draw(t, "restart")},
-				Env:    rapid.MapOf(words, rapid.SampledFrom([]string{"", "x"})).Draw(t, "env"),
+				Name: "web", SSHKeys: rapid.SliceOf(words).Draw(t, "keys"),
+				Pack: fallbackPack, Disk: words.Draw(t, "disk"), VCPU: rapid.IntRange(0, 2).Draw(t, "cpus"),
+				Expose:  rapid.SliceOf(words).Draw(t, "ports"),
+				Restart: rapid.Uint64Max(2).Draw(t, "restart"),
+				Env:     rapid.MapOf(words, rapid.SampledFrom([]string{"", "x"})).Draw(t, "env"),
 			}
 		})
 		before, after := release.Draw(t, "before"), release.Draw(t, "after")
@@ -62,12 +60,12 @@ func TestFallbackHasTheKeyConflictsOnlyIfItAllowsThem(t *testing.T) {
 
 func TestFallbackOverTheLimitsIsRefused(t *testing.T) {
 	var s appspec.Spec
-	large := appspec.Spec{Settings: appspec.Settings{Pack: fallbackPack}, Env: map[string]string{"A": strings.Repeat("x", appspec.MaxValue)}}
+	large := appspec.Spec{Pack: fallbackPack, Env: map[string]string{"A": strings.Repeat("x", appspec.MaxValue)}}
 	if err := s.SetFallback(&large, nil, time.Minute); !errors.Is(err, stmt.ErrInvalid) || s.HasFallback() {
 		t.Errorf("a fallback that is too large: %v", err)
 	}
-	for _, f := range []appspec.Fallback{{Settings: appspec.Settings{VCPU: appspec.MaxVCPU + 1}}, {
-		Settings: appspec.Settings{Disk: "../x"},
+	for _, f := range []appspec.Fallback{{VCPU: appspec.MaxVCPU + 1}, {
+		Disk: "../x",
 	}, {Secrets: []appspec.FormerSecret{{Name: "A", Sum: []byte{1}}}}} {
 		f.From, f.For, f.Seconds, f.Pack = 1, s.ReleaseID(), 1, fallbackPack
 		raw, err := stmt.Marshal(f)

@@ -12,7 +12,7 @@ import (
 
 func TestOnlyTheOwnerChangesAFence(t *testing.T) {
 	w, olga, _ := confidentialWorld(t)
-	spec := appspec.Spec{Policy: appspec.Policy{Name: "box", Delegates: []stmt.Key{pub("ci")}}}
+	spec := appspec.Spec{Name: "box", Delegates: []stmt.Key{pub("ci")}}
 	spec.SetFence(fence.Closed)
 	id := w.createSpec(olga, spec)
 	for what, change := range map[string]func(*appspec.Spec){
@@ -43,7 +43,7 @@ func TestFencesFailClosedBetweenVersions(t *testing.T) {
 	}
 	for label, value := range map[string]string{fence.Label: fence.Kept, fence.OlderLabel: fence.OlderValue} {
 		w, olga, _ := confidentialWorld(t)
-		id := w.createSpec(olga, appspec.Spec{Policy: appspec.Policy{Name: "copy"}, Labels: map[string]string{label: value}})
+		id := w.createSpec(olga, appspec.Spec{Name: "copy", Labels: map[string]string{label: value}})
 		for _, want := range []fence.Fence{fence.Closed, {}} { // its owner sees the fence, and can remove it
 			w.keep(olga.Set(id, func(s *appspec.Spec) {
 				if s.Fence != want {
@@ -57,7 +57,7 @@ func TestFencesFailClosedBetweenVersions(t *testing.T) {
 
 func TestAWrongClockOnlyStopsAnInstanceUntilItIsCorrected(t *testing.T) {
 	w, olga, _ := confidentialWorld(t)
-	id := w.createSpec(olga, appspec.Spec{Policy: appspec.Policy{Name: "box", Fence: fence.Fence{Expires: 100}}})
+	id := w.createSpec(olga, appspec.Spec{Name: "box", Fence: fence.Fence{Expires: 100}})
 	node := Local{w.merged()}
 	node.expiring = map[appspec.DocID]fence.Fence{}
 	for _, now := range []int64{99, 100, 50, 1 << 40} {
@@ -86,7 +86,7 @@ func signedValues(t *testing.T, a *Author, id string) (contract, label string) {
 func TestOnlyOlderVersionsSeeTheMarksOfAFence(t *testing.T) {
 	for _, contract := range []string{"", appspec.PartitionKeep} {
 		w, olga, _ := confidentialWorld(t)
-		id := w.createSpec(olga, appspec.Spec{Policy: appspec.Policy{Name: "box"}, Settings: appspec.Settings{Partition: contract}})
+		id := w.createSpec(olga, appspec.Spec{Name: "box", Partition: contract})
 		ci, marked := []stmt.Key{pub("ci")}, contract+"+fenced-in"
 		for _, step := range []struct {
 			fence           fence.Fence

@@ -20,10 +20,8 @@ func confidentialWorld(t *testing.T) (w *world, olga *Author, id string) {
 	w.vouch("auditor", appspec.Vouch{Node: pub("n1"), Seq: 1})
 	olga = w.author("olga", nil)
 	id = w.createSpec(olga, appspec.Spec{
-		Policy: appspec.Policy{
-			Name: "db", Replicas: 2, Operators: []stmt.Key{pub("auditor")}, Delegates: []stmt.Key{pub("ci")},
-			Grant: &appspec.Grant{Key: pub("the key of a copied spec"), Time: 1},
-		},
+		Name: "db", Replicas: 2, Operators: []stmt.Key{pub("auditor")}, Delegates: []stmt.Key{pub("ci")},
+		Grant: &appspec.Grant{Key: pub("the key of a copied spec"), Time: 1},
 	})
 	return w, olga, id
 }
@@ -38,7 +36,7 @@ func TestAGrantNamesTheKeyOfItsOwnInstance(t *testing.T) {
 
 func TestOnlyTheOwnerChangesAGrantAndNobodyRemovesIt(t *testing.T) {
 	w, olga, id := confidentialWorld(t)
-	plain := w.createSpec(olga, appspec.Spec{Policy: appspec.Policy{Name: "web"}})
+	plain := w.createSpec(olga, appspec.Spec{Name: "web"})
 	rewind := func(s *appspec.Spec) { s.Grant = s.Grant.WithSlot(appspec.SlotGrant{Slot: 1, Rewinds: 1}) }
 	if _, err := w.delegate("ci", "olga", w.raws).Set(id, rewind); err == nil {
 		t.Error("a delegate has changed the grant")

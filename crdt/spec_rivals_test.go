@@ -59,7 +59,7 @@ func TestASplitEndsNoLimit(t *testing.T) {
 		t.Run(name, rapid.MakeCheck(func(t *rapid.T) {
 			w := newWorld(t)
 			w.member(stmt.MemberBody{Key: pub("olga"), Role: stmt.RoleOwner, Budget: rapid.SampledFrom([]uint64{0, DefaultBudget}).Draw(t, "budget")})
-			spec := appspec.Spec{Policy: appspec.Policy{Name: "box"}}
+			spec := appspec.Spec{Name: "box"}
 			spec.SetFence(tt.before)
 			id := w.createSpec(w.author("olga", nil), spec)
 			nodes := splitAndHeal(t, w, id, tt.sides)
@@ -110,7 +110,7 @@ func TestASplitUndoesNoChangeOfHosts(t *testing.T) {
 		t.Run(name, rapid.MakeCheck(func(t *rapid.T) {
 			w := newWorld(t)
 			w.member(stmt.MemberBody{Key: pub("olga"), Role: stmt.RoleOwner, Budget: rapid.SampledFrom([]uint64{0, DefaultBudget}).Draw(t, "budget")})
-			want := appspec.Spec{Policy: appspec.Policy{Name: "box", PublicChain: true}}
+			want := appspec.Spec{Name: "box", PublicChain: true}
 			onHosts("a")(&want)
 			id := w.createSpec(w.author("olga", nil), want)
 			nodes := splitAndHeal(t, w, id, tt.sides)
@@ -142,7 +142,7 @@ func TestASplitKeepsAPasswordAndTheEndOfAnSSHKey(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		w := newWorld(t)
 		w.member(stmt.MemberBody{Key: pub("olga"), Role: stmt.RoleOwner})
-		id := w.createSpec(w.author("olga", nil), appspec.Spec{Policy: appspec.Policy{Name: "box", SSHKeys: []string{"olga", "former colleague"}}})
+		id := w.createSpec(w.author("olga", nil), appspec.Spec{Name: "box", SSHKeys: []string{"olga", "former colleague"}})
 		for _, node := range splitAndHeal(t, w, id, [][]func(*appspec.Spec){
 			{func(s *appspec.Spec) { s.SSHKeys = s.SSHKeys[:1] }},
 			{func(s *appspec.Spec) { s.Labels = map[string]string{passwordLabel: "checked"} }},
@@ -160,7 +160,7 @@ func TestAnOlderFormStillChangesHosts(t *testing.T) {
 		t.Run(name, rapid.MakeCheck(func(t *rapid.T) {
 			w := newWorld(t)
 			w.member(stmt.MemberBody{Key: pub("olga"), Role: stmt.RoleOwner})
-			id := w.createSpec(w.author("olga", nil), appspec.Spec{Policy: appspec.Policy{Name: "box", Operators: []stmt.Key{pub("a")}}})
+			id := w.createSpec(w.author("olga", nil), appspec.Spec{Name: "box", Operators: []stmt.Key{pub("a")}})
 			sides, want := [][]func(*appspec.Spec){{onHosts("b")}}, []stmt.Key{pub("a")}
 			if isSplit {
 				sides, want = append(sides, []func(*appspec.Spec){addDomain, addDomain}), []stmt.Key{pub("c")}
@@ -192,7 +192,7 @@ func TestAnOlderFormStillChangesHosts(t *testing.T) {
 
 func TestTurnsTakeNoKeyFromAFullSpec(t *testing.T) {
 	w, olga, _ := confidentialWorld(t)
-	id := w.createSpec(olga, appspec.Spec{Policy: appspec.Policy{Name: "box", Operators: []stmt.Key{pub("a")}}})
+	id := w.createSpec(olga, appspec.Spec{Name: "box", Operators: []stmt.Key{pub("a")}})
 	on := func(host string) func(*appspec.Spec) {
 		return func(s *appspec.Spec) { s.Operators = []stmt.Key{pub(host)} }
 	}

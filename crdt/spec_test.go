@@ -95,7 +95,7 @@ func TestValuesOutOfBounds(t *testing.T) {
 		if tt.sign == nil {
 			continue
 		}
-		spec := appspec.Spec{Policy: appspec.Policy{Name: "a"}}
+		spec := appspec.Spec{Name: "a"}
 		tt.sign(&spec)
 		if _, _, err := newWorld(t).author("olga", nil).Create(spec); err == nil {
 			t.Errorf("Create accepted an out-of-range %s", tt.key)
@@ -117,14 +117,11 @@ func TestTermCountsChangesOfVoters(t *testing.T) {
 	a := newWorld(t).author("olga", nil)
 	one, two := []stmt.Key{{1}}, []stmt.Key{{1}, {2}, {3}}
 	for _, p := range []string{appspec.PartitionStopMinority, appspec.PartitionFence} {
-		if _, _, err := a.Create(appspec.Spec{
-			Policy:   appspec.Policy{Name: "a"},
-			Settings: appspec.Settings{Partition: p},
-		}); !errors.Is(err, stmt.ErrInvalid) {
+		if _, _, err := a.Create(appspec.Spec{Name: "a", Partition: p}); !errors.Is(err, stmt.ErrInvalid) {
 			t.Errorf("%s without voters: %v", p, err)
 		}
 	}
-	id, _, err := a.Create(appspec.Spec{Policy: appspec.Policy{Name: "a", Voters: one}, Settings: appspec.Settings{Partition: appspec.PartitionFence}})
+	id, _, err := a.Create(appspec.Spec{Name: "a", Voters: one, Partition: appspec.PartitionFence})
 	if err != nil {
 		t.Fatal(err)
 	}

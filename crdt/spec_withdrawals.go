@@ -186,10 +186,7 @@ func (d *document) findWithdrawn() func(opening) bool {
 func (d *document) applyWithdrawals(s *appspec.Spec) {
 	isWithdrawn := d.findWithdrawn()
 	withdraw(s, isWithdrawn)
-	previous := appspec.Spec{
-		Settings: appspec.Settings{Expose: slices.Clone(s.Fallback.Expose)},
-		Policy:   appspec.Policy{SSHKeys: slices.Clone(s.Fallback.SSHKeys)},
-	}
+	previous := appspec.Spec{Expose: slices.Clone(s.Fallback.Expose), SSHKeys: slices.Clone(s.Fallback.SSHKeys)}
 	withdraw(&previous, isWithdrawn)
 	s.Fallback.Expose, s.Fallback.SSHKeys = previous.Expose, previous.SSHKeys
 }
@@ -200,7 +197,7 @@ func (d *document) listDelegates() []stmt.Key {
 	if len(d.rivals) == 0 {
 		return d.delegates
 	}
-	s := appspec.Spec{Policy: appspec.Policy{Delegates: slices.Clone(d.delegates)}}
+	s := appspec.Spec{Delegates: slices.Clone(d.delegates)}
 	withdraw(&s, d.findWithdrawn())
 	return s.Delegates
 }

@@ -18,10 +18,10 @@ const annsKey = "ssh-ed25519 AAAAC3 ann"
 
 func openSpec() appspec.Spec {
 	return appspec.Spec{
-		Policy:   appspec.Policy{Name: "box", SSHKeys: []string{"olga", annsKey, "bob"}, Delegates: []stmt.Key{pub("ci")}},
-		Orders:   appspec.Orders{Phase: appspec.PhaseRunning},
-		Settings: appspec.Settings{Expose: []string{"80/tcp public", "5432/tcp public"}},
-		Domains:  []string{"old.test port=80"},
+		Name: "box", SSHKeys: []string{"olga", annsKey, "bob"}, Delegates: []stmt.Key{pub("ci")},
+		Phase:   appspec.PhaseRunning,
+		Expose:  []string{"80/tcp public", "5432/tcp public"},
+		Domains: []string{"old.test port=80"},
 	}
 }
 
@@ -152,7 +152,7 @@ func TestNodesAgreeOnTheRivalsOfTooManySides(t *testing.T) {
 
 func TestOneSideMayWithdrawAsManyOpeningsAsThereAreMarks(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
-		w, spec := newWorld(t), appspec.Spec{Policy: appspec.Policy{Name: "box"}}
+		w, spec := newWorld(t), appspec.Spec{Name: "box"}
 		w.admit("olga", stmt.RoleOwner)
 		var closings []func(*appspec.Spec)
 		for n := range maxMarks {
@@ -295,7 +295,7 @@ func TestASplitKeepsAStricterGrant(t *testing.T) {
 
 func TestMarksTakeNoKeyFromAFullSpec(t *testing.T) {
 	w, olga, _ := confidentialWorld(t)
-	id := w.createSpec(olga, appspec.Spec{Policy: appspec.Policy{Name: "box"}})
+	id := w.createSpec(olga, appspec.Spec{Name: "box"})
 	fill := func(keys int) func(*appspec.Spec) {
 		return func(s *appspec.Spec) {
 			s.Env = map[string]string{}

@@ -60,7 +60,7 @@ func TestDeletedStaysDeleted(t *testing.T) {
 	w := newWorld(t)
 	w.admit("olga", stmt.RoleOwner)
 	a := w.author("olga", nil)
-	id, created, err := a.Create(appspec.Spec{Policy: appspec.Policy{Name: "hello", Replicas: 1}})
+	id, created, err := a.Create(appspec.Spec{Name: "hello", Replicas: 1})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -98,7 +98,7 @@ func TestOnlyTheAuthorCounts(t *testing.T) {
 	w.admit("olga", stmt.RoleOwner)
 	w.admit("n1", stmt.RoleNode)
 	olga := w.author("olga", nil)
-	id, raws, err := olga.Create(appspec.Spec{Policy: appspec.Policy{Name: "hello"}})
+	id, raws, err := olga.Create(appspec.Spec{Name: "hello"})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -269,7 +269,7 @@ func TestMembership(t *testing.T) {
 	t.Run("operators allow-list", func(t *testing.T) {
 		s := w.state()
 		applyAll(s, [][]byte{w.member(stmt.MemberBody{Key: pub("n2"), Role: stmt.RoleNode, Operator: pub("op")}), w.admit("n3", stmt.RoleNode)})
-		spec := &appspec.Spec{Policy: appspec.Policy{Operators: []stmt.Key{pub("op")}}}
+		spec := &appspec.Spec{Operators: []stmt.Key{pub("op")}}
 		if v := s.View(); !v.MayRun(spec, pub("n2")) || v.MayRun(spec, pub("n3")) {
 			t.Fatal("MayRun does not follow the spec's operators list")
 		}
@@ -282,7 +282,7 @@ func TestEquivocationFreezes(t *testing.T) {
 	w := newWorld(t)
 	w.admit("olga", stmt.RoleOwner)
 	a := w.author("olga", nil)
-	id, created, err := a.Create(appspec.Spec{Policy: appspec.Policy{Name: "hello", Replicas: 1}})
+	id, created, err := a.Create(appspec.Spec{Name: "hello", Replicas: 1})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -344,7 +344,7 @@ func TestReroot(t *testing.T) {
 	w := newWorld(t)
 	w.admit("olga", stmt.RoleOwner)
 	a := w.author("olga", nil)
-	id, raws, err := a.Create(appspec.Spec{Policy: appspec.Policy{Name: "hello"}, Env: map[string]string{"A": "1", "B": "2"}})
+	id, raws, err := a.Create(appspec.Spec{Name: "hello", Env: map[string]string{"A": "1", "B": "2"}})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -375,7 +375,7 @@ func TestBurstIsReRooted(t *testing.T) {
 	w := newWorld(t)
 	w.admit("olga", stmt.RoleOwner)
 	a := w.author("olga", nil)
-	id, raws, err := a.Create(appspec.Spec{Policy: appspec.Policy{Name: "hello"}})
+	id, raws, err := a.Create(appspec.Spec{Name: "hello"})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -441,7 +441,7 @@ func TestUnknownKeys(t *testing.T) {
 	w.admit("olga", stmt.RoleOwner)
 	a := w.author("olga", nil)
 	critical, _ := stmt.Marshal([]string{"tpm", "name"})
-	id, raws, err := a.Create(appspec.Spec{Policy: appspec.Policy{Name: "hello", Unknown: map[string][]byte{"tpm": {0xf5}, "critical": critical}}})
+	id, raws, err := a.Create(appspec.Spec{Name: "hello", Unknown: map[string][]byte{"tpm": {0xf5}, "critical": critical}})
 	if err != nil {
 		t.Fatal(err)
 	}

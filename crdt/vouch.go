@@ -100,7 +100,7 @@ func (s *State) removeVouches(by stmt.Key) (raws [][]byte) {
 		raws = append(raws, r.raw)
 	}
 	if has {
-		s.setVoucher(voucher{Vouches: appspec.Vouches{By: by}})
+		s.setVoucher(voucher{By: by})
 	}
 	return raws
 }

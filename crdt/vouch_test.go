@@ -21,7 +21,7 @@ func vouchedWorld(t *testing.T) (w *world, id string) {
 	for name, role := range map[string]stmt.Role{"olga": stmt.RoleOwner, "auditor": stmt.RoleOwner, "n1": stmt.RoleNode, "n2": stmt.RoleNode} {
 		w.admit(name, role)
 	}
-	id = w.createSpec(w.author("olga", nil), appspec.Spec{Policy: appspec.Policy{Name: "db", Replicas: 2, Operators: []stmt.Key{pub("auditor")}}})
+	id = w.createSpec(w.author("olga", nil), appspec.Spec{Name: "db", Replicas: 2, Operators: []stmt.Key{pub("auditor")}})
 	for slot, node := range []string{"n1", "n2"} {
 		w.claim(node, 1, 1, Claim{Instance: id, Owner: pub("olga"), Slot: slot, Generation: 1, Phase: ClaimRunning}, false)
 	}
@@ -68,7 +68,7 @@ func TestVouchesMergeInAnyOrder(t *testing.T) {
 		w := newWorld(t)
 		w.most.vouches = 3
 		w.admit("auditor", stmt.RoleOwner)
-		w.createSpec(w.author("auditor", nil), appspec.Spec{Policy: appspec.Policy{Name: "db"}})
+		w.createSpec(w.author("auditor", nil), appspec.Spec{Name: "db"})
 		for range 12 {
 			w.vouch("auditor", appspec.Vouch{Node: pub(fmt.Sprint(rapid.IntRange(0, 5).Draw(t, "node"))), Seq: rapid.Uint64Range(1, 3).Draw(t, "seq"), Withdrawn: rapid.Bool().Draw(t, "gone")})
 		}
@@ -92,10 +92,7 @@ func TestVouchesMergeInAnyOrder(t *testing.T) {
 func TestOnlyTheNamedHostsOfAllSlotsEndTheRightsOfALeavingOne(t *testing.T) {
 	w, _ := vouchedWorld(t)
 	au := w.author("olga", w.raws)
-	id := w.createSpec(au, appspec.Spec{
-		Policy: appspec.Policy{Name: "web", Replicas: 2, Operators: []stmt.Key{pub("n1")}},
-		Orders: appspec.Orders{Leaving: []stmt.Key{pub("n2")}},
-	})
+	id := w.createSpec(au, appspec.Spec{Name: "web", Replicas: 2, Operators: []stmt.Key{pub("n1")}, Leaving: []stmt.Key{pub("n2")}})
 	first, _ := w.merged().View().Instance(id)
 	mayRun := func() bool {
 		v := w.merged().View()

@@ -240,9 +240,7 @@ func history(t *rapid.T, withdraw bool) *world {
 			}
 			w.raws = append(w.raws, raws...)
 		case 0, 1:
-			id, raws, err := a.Create(appspec.Spec{
-				Policy: appspec.Policy{Name: fmt.Sprintf("app-%d", len(ids)), Replicas: 2, Delegates: []stmt.Key{pub("dee")}},
-			})
+			id, raws, err := a.Create(appspec.Spec{Name: fmt.Sprintf("app-%d", len(ids)), Replicas: 2, Delegates: []stmt.Key{pub("dee")}})
 			if dev == 2 && errors.Is(err, ErrNotOwner) {
 				continue
 			}
@@ -373,7 +371,7 @@ func diffIndex(a, b *State) string {
 
 // create creates an instance of owner and returns its statements.
 func (w *world) create(owner string) (id string, raws [][]byte, err error) {
-	id, raws, err = w.author(owner, nil).Create(appspec.Spec{Policy: appspec.Policy{Name: "app", Replicas: 1}})
+	id, raws, err = w.author(owner, nil).Create(appspec.Spec{Name: "app", Replicas: 1})
 	w.raws = append(w.raws, raws...)
 	return id, raws, err
 }

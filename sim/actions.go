@@ -165,8 +165,8 @@ func shipInstance(r *run, s scenario.Step, rng *rand.Rand) {
 		return
 	}
 	spec := appspec.Spec{
-		Policy:   appspec.Policy{Name: cmp.Or(s.Name, fmt.Sprint("new-", s.N)), Replicas: cmp.Or(s.Replicas, 1+rng.IntN(3))},
-		Settings: appspec.Settings{Pack: des.PackName(10_000 + s.N), Partition: s.Partition},
+		Name: cmp.Or(s.Name, fmt.Sprint("new-", s.N)), Replicas: cmp.Or(s.Replicas, 1+rng.IntN(3)),
+		Pack: des.PackName(10_000 + s.N), Partition: s.Partition,
 	}
 	if s.Operators != "" && r.res.mutant != OpenToAll {
 		spec.Operators = r.trustedKeys()

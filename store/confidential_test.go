@@ -66,7 +66,7 @@ func TestHalfConfidentialRootsAreRefused(t *testing.T) {
 		}
 	}
 	b := confidentialBase(t, s)
-	base, on := must(s.PutBase(t.Context(), b, key)), rootnode.RunConfig{Settings: run.Settings{Confidential: run.ConfidentialOn}}
+	base, on := must(s.PutBase(t.Context(), b, key)), rootnode.RunConfig{Confidential: run.ConfidentialOn}
 	for name, r := range map[string]rootnode.Root{
 		"an ordinary pack":       {Base: base},
 		"an ordinary base":       {Base: smallBase(t, s), Run: on},

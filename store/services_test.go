@@ -23,7 +23,7 @@ func TestPacksWithServices(t *testing.T) {
 		"an invalid setting":  func(_ *rootnode.Root, s *rootnode.Service) { s.Run.Workdir = "relative" },
 		"a service not image": func(_ *rootnode.Root, s *rootnode.Service) { s.Run.Image = "" },
 	} {
-		r, image := sampleRoot(t), rootnode.RunConfig{Settings: run.Settings{Image: "app"}}
+		r, image := sampleRoot(t), rootnode.RunConfig{Image: "app"}
 		r.Version, r.Run.Image, r.Run.Project = rootnode.ServicesVersion, "services", "shop"
 		r.Run.Services = []rootnode.Service{
 			{Name: "web", Layers: []int{0}, Run: image},

@@ -50,7 +50,7 @@ func (f *Fake) applyChange(c wgtypes.PeerConfig) {
 		if c.UpdateOnly {
 			return
 		}
-		p = &Status{Peer: Peer{Key: c.PublicKey}}
+		p = &Status{Key: c.PublicKey}
 		if f.peers == nil {
 			f.peers, f.holder = map[Key]*Status{}, map[netip.Addr]Key{}
 		}

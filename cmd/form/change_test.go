@@ -16,7 +16,7 @@ import (
 // Without a pack, update applies its flags and keeps the disks. Only --recreate empties them.
 func TestUpdateWithoutAPack(t *testing.T) {
 	h := newHome(t)
-	id := h.addInstance(appspec.Spec{Policy: appspec.Policy{Name: "web", Replicas: 2}, Env: map[string]string{"A": "1"}})
+	id := h.addInstance(appspec.Spec{Name: "web", Replicas: 2, Env: map[string]string{"A": "1"}})
 	for _, tc := range []struct {
 		flags    string
 		recreate uint64
@@ -49,7 +49,7 @@ func TestUpdateWithoutAPack(t *testing.T) {
 // update --wait returns when the change has been rolled out, or has failed.
 func TestUpdateWaits(t *testing.T) {
 	h := newHome(t)
-	h.addInstance(appspec.Spec{Policy: appspec.Policy{Name: "web", Replicas: 2}})
+	h.addInstance(appspec.Spec{Name: "web", Replicas: 2})
 	h.daemon.word, h.daemon.reason = api.StatusFailure, "no node"
 	if code, out, talk := h.form("manage", "update", "web", "--replicas", "3", "--wait"); code != api.ExitFailed ||
 		out != "web: updating\n" || !strings.Contains(talk, "FAILURE { reason: no node }") {
@@ -61,7 +61,7 @@ func TestUpdateWaits(t *testing.T) {
 
 func TestScaleStartAndRestartCanWait(t *testing.T) {
 	h := newHome(t)
-	id := h.addInstance(appspec.Spec{Policy: appspec.Policy{Name: "web", Replicas: 2}})
+	id := h.addInstance(appspec.Spec{Name: "web", Replicas: 2})
 	for _, verb := range [][]string{{"scale", "web", "3"}, {"manage", "scale", "web", "2"}, {"manage", "start", "web"}, {"manage", "restart", "web"}} {
 		h.daemon.word, h.daemon.reason = api.StatusFailure, "no node"
 		if code, out, talk := h.form(append(verb, "--wait=all")...); code != api.ExitFailed || !strings.HasPrefix(out, "web: ") || !strings.Contains(talk, "FAILURE { reason: no node }") {
@@ -87,7 +87,7 @@ func TestScaleStartAndRestartCanWait(t *testing.T) {
 
 func TestUpdateSuggestsEnvForBareVariables(t *testing.T) {
 	h := newHome(t)
-	id := h.addInstance(appspec.Spec{Policy: appspec.Policy{Name: "web", Replicas: 2}})
+	id := h.addInstance(appspec.Spec{Name: "web", Replicas: 2})
 	before := h.spec(id)
 	for _, c := range []struct{ args, hint string }{
 		{"FOO=bar", "form manage update web --env FOO=bar"},
@@ -113,7 +113,7 @@ func TestUpdateSuggestsEnvForBareVariables(t *testing.T) {
 
 func TestWholeInstanceCommandsRefuseReplicaAndUser(t *testing.T) {
 	h := newHome(t)
-	id := h.addInstance(appspec.Spec{Policy: appspec.Policy{Name: "web", Replicas: 2}})
+	id := h.addInstance(appspec.Spec{Name: "web", Replicas: 2})
 	before := h.spec(id)
 	for _, verb := range []string{
 		"manage stop", "manage start", "manage restart", "manage update --recreate", "manage inspect", "manage explain", "manage history",
@@ -140,9 +140,7 @@ func TestWholeInstanceCommandsRefuseReplicaAndUser(t *testing.T) {
 // An instance that is named twice is deleted once, and the output is one list.
 func TestDelete(t *testing.T) {
 	h := newHome(t)
-	ids := []string{h.addInstance(appspec.Spec{
-		Policy: appspec.Policy{Name: "a", Replicas: 1},
-	}), h.addInstance(appspec.Spec{Policy: appspec.Policy{Name: "b", Replicas: 1}})}
+	ids := []string{h.addInstance(appspec.Spec{Name: "a", Replicas: 1}), h.addInstance(appspec.Spec{Name: "b", Replicas: 1})}
 	code, out, talk := h.form("rm", "a", "b", "a", ids[1], "--json")
 	var got []change
 	if err := json.Unmarshal([]byte(out), &got); code != api.ExitOK || err != nil || !slices.Equal(got, []change{{ids[0], "a", "deleted", false}, {ids[1], "b", "deleted", false}}) {
@@ -156,7 +154,7 @@ func TestDelete(t *testing.T) {
 // The shape of the JSON output depends on the request, not on the number of results.
 func TestJSONShapes(t *testing.T) {
 	h := newHome(t)
-	h.addInstance(appspec.Spec{Policy: appspec.Policy{Name: "web", Replicas: 2}})
+	h.addInstance(appspec.Spec{Name: "web", Replicas: 2})
 	must(t, h.daemon.SetNode(context.Background(), crdt.Node{}))
 	self := stmt.KeyOf(testKey(9)).String()
 	for _, tc := range []struct{ args, begins, holds string }{
@@ -177,7 +175,7 @@ func TestJSONShapes(t *testing.T) {
 
 func TestIgnoredChangeIsNotReportedAsDone(t *testing.T) {
 	h := newHome(t)
-	h.addInstance(appspec.Spec{Policy: appspec.Policy{Name: "web", Replicas: 2}})
+	h.addInstance(appspec.Spec{Name: "web", Replicas: 2})
 	h.daemon.onSubmit = func(...[]byte) ([]stmt.ID, error) {
 		return nil, api.Problemf(api.ExitFailed, "set aside").WithHint("look in a minute")
 	}
@@ -191,7 +189,7 @@ func TestIgnoredChangeIsNotReportedAsDone(t *testing.T) {
 
 func TestChangeThatWasAwaitedIsReportedInThePastTense(t *testing.T) {
 	h := newHome(t)
-	id := h.addInstance(appspec.Spec{Policy: appspec.Policy{Name: "web", Replicas: 1}})
+	id := h.addInstance(appspec.Spec{Name: "web", Replicas: 1})
 	h.daemon.word = api.StatusSuccess
 	must(t, h.daemon.SetClaims(t.Context(), []crdt.Claim{{Instance: id, Owner: stmt.KeyOf(h.owner), Phase: crdt.ClaimRunning, Ready: true, Pack: h.spec(id).Pack}}))
 	for command, want := range map[string]string{

@@ -30,7 +30,7 @@ import (
 // An impossible backup or restore fails at once, with a hint.
 func TestImpossibleBackupsAreRefused(t *testing.T) {
 	h := newHome(t)
-	h.addInstance(appspec.Spec{Policy: appspec.Policy{Name: "db", Replicas: 2}})
+	h.addInstance(appspec.Spec{Name: "db", Replicas: 2})
 	dir := t.TempDir()
 	garbage := filepath.Join(dir, "garbage")
 	must(t, os.WriteFile(garbage, []byte("SELECT 1;"), 0o600))
@@ -63,7 +63,7 @@ func TestRestoreReportsTheNodesRefusal(t *testing.T) {
 	w := h.shelf()
 	pack := w.pack("one", "a", func(*rootnode.Root) {})
 	w.close()
-	id := h.addInstance(appspec.Spec{Policy: appspec.Policy{Name: "db", Replicas: 1}})
+	id := h.addInstance(appspec.Spec{Name: "db", Replicas: 1})
 	must(t, h.daemon.SetClaims(t.Context(), []crdt.Claim{{Instance: id, Owner: stmt.KeyOf(h.owner), Phase: crdt.ClaimRunning, Ready: true, Generation: 1}}))
 	h.daemon.listen(t, func(n *p2p.Node) {
 		n.Handle(api.ProtoVolumes, func(_ context.Context, _ peer.ID, s net.Conn) {

@@ -32,7 +32,7 @@ func (h *home) answers(args string, code int, says string) {
 
 func TestImpossibleSchedulesAreRefused(t *testing.T) {
 	h := newHome(t)
-	id := h.addInstance(appspec.Spec{Policy: appspec.Policy{Name: "db", Replicas: 1}, Labels: map[string]string{nodelabel.Volumes: nodelabel.VolumesKept}})
+	id := h.addInstance(appspec.Spec{Name: "db", Replicas: 1, Labels: map[string]string{nodelabel.Volumes: nodelabel.VolumesKept}})
 	const set = "manage backups set db "
 	h.answers(set, api.ExitUsage, "needs a place")
 	h.answers(set+"--to ./here", api.ExitUsage, "a folder of the node")

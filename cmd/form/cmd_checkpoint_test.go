@@ -18,7 +18,7 @@ func TestCheckpointCommands(t *testing.T) {
 	h.daemon.listen(t)
 	must(t, h.daemon.SetNode(context.Background(), crdt.Node{Addrs: h.daemon.addrs}))
 	h.daemon.word = api.StatusSuccess
-	id := h.addInstance(appspec.Spec{Policy: appspec.Policy{Name: "db", Replicas: 1}})
+	id := h.addInstance(appspec.Spec{Name: "db", Replicas: 1})
 	must(t, h.daemon.SetClaims(context.Background(), []crdt.Claim{{Instance: id, Owner: stmt.KeyOf(h.owner), Phase: crdt.ClaimRunning, Ready: true, Generation: 1, SpecGeneration: 99, Pack: somePack}}))
 	h.daemon.refusal = func(r api.CheckpointRequest) error {
 		if r.Verb == api.CheckpointBind {

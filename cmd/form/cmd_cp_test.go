@@ -17,7 +17,7 @@ func TestCpTellsInstancesFromLocalPaths(t *testing.T) {
 		}
 	}
 	h := newHome(t)
-	h.addInstance(appspec.Spec{Policy: appspec.Policy{Name: "web", Replicas: 2}})
+	h.addInstance(appspec.Spec{Name: "web", Replicas: 2})
 	h.wantMessage("cp a b", api.ExitUsage, "neither")
 	h.wantMessage("cp web:/a db:/b", api.ExitUsage, "form cp web:/a - | form cp - db:/b")
 	h.wantMessage("cp web: .", api.ExitUsage, "empty")

@@ -192,7 +192,7 @@ func TestDiskRestore(t *testing.T) {
 	twin := w.pack("twin", "b", func(r *rootnode.Root) { r.Description = "the files of two" })
 	two := w.pack("two", "b", func(r *rootnode.Root) { r.Run.MemoryBytes, r.Run.Replicas = 512<<20, 2 })
 	w.close()
-	id := h.addInstance(appspec.Spec{Policy: appspec.Policy{Name: "web", Replicas: 1}})
+	id := h.addInstance(appspec.Spec{Name: "web", Replicas: 1})
 	must(t, h.daemon.SetNode(ctx, crdt.Node{Addrs: h.daemon.addrs, Holds: []string{one, two, twin}}))
 	must(t, h.daemon.SetClaims(ctx, []crdt.Claim{{Instance: id, Owner: stmt.KeyOf(h.owner), Phase: crdt.ClaimRunning}}))
 	if code, _, talk := h.form("manage", "disk", "restore", "web"); code != api.ExitNotFound || !strings.Contains(talk, "no disk of web is set aside") {
@@ -292,9 +292,9 @@ func TestDisksAreUsableWhereTheReplicaRuns(t *testing.T) {
 	here, there := stmt.Key{1}, stmt.Key{2}
 	i := api.Instance{Replicas: []api.Replica{{Slot: 0, Node: here}}}
 	for d, want := range map[client.NodeDisk]bool{
-		{Disk: api.Disk{Slot: 0}, Node: here}:  true,
-		{Disk: api.Disk{Slot: 0}, Node: there}: false,
-		{Disk: api.Disk{Slot: 1}, Node: there}: true,
+		{Slot: 0, Node: here}:  true,
+		{Slot: 0, Node: there}: false,
+		{Slot: 1, Node: there}: true,
 	} {
 		if d.IsUsable(i) != want {
 			t.Errorf("disk of replica %d on %s: IsUsable = %v, want the opposite", d.Slot, d.Node.Short(), !want)

@@ -20,11 +20,7 @@ import (
 // Events are shown in local time, one per line, filtered by instance and by --since.
 func TestEvents(t *testing.T) {
 	h := newHome(t)
-	id := h.addInstance(appspec.Spec{
-		Policy:   appspec.Policy{Name: "web", Replicas: 1},
-		Orders:   appspec.Orders{Phase: appspec.PhaseRunning},
-		Settings: appspec.Settings{VCPU: 1, MemoryBytes: 512 << 20, DiskBytes: 5 << 30},
-	})
+	id := h.addInstance(appspec.Spec{Name: "web", Replicas: 1, Phase: appspec.PhaseRunning, VCPU: 1, MemoryBytes: 512 << 20, DiskBytes: 5 << 30})
 	self, now := stmt.KeyOf(testKey(9)), time.Now()
 	h.past.Add(history.PastEvent{Time: now.Add(-48 * time.Hour), Kind: "formd-started", Node: self, Text: "n1 started formd v1"})
 	h.past.Add(history.PastEvent{Time: now.Add(-time.Minute), Kind: "node-dead", Node: stmt.KeyOf(testKey(8)), Text: "n2 does not answer"})

@@ -67,9 +67,7 @@ func (a *app) writeInstance(w io.Writer, i api.Instance, g *appspec.Grant) {
 		{"wanted", fmt.Sprintf("%d replicas, %s", i.Desired.Replicas, i.Desired.Phase)},
 		{"vcpu", textIf(i.Spec.VCPU > 0, strconv.Itoa(i.Spec.VCPU))}, {"memory", textIf(i.Spec.MemoryBytes > 0, phrase.Memory(i.Spec.MemoryBytes, i.Spec.BorrowedBytes))}, {"disk", size(i.Spec.DiskBytes)},
 		{"expose", strings.Join(i.Spec.Expose, ", ")}, {"hosts", a.hostsText(i)}, {"region", i.Spec.Region}, {"fence", i.Spec.Fence.String()},
-		{"networks", strings.Join(reach.NetworksOf(&appspec.Spec{
-			Policy: appspec.Policy{Networks: i.Spec.Networks},
-		}), ", ")}, {"private", textIf(i.Spec.Private, "yes")},
+		{"networks", strings.Join(reach.NetworksOf(&appspec.Spec{Networks: i.Spec.Networks}), ", ")}, {"private", textIf(i.Spec.Private, "yes")},
 		{"sleep", textIf(i.Spec.Sleep > 0, i.Spec.Sleep.String())},
 		{"variables", pairs(i.Spec.Env)}, {"sealed variables", strings.Join(slices.Sorted(maps.Keys(i.Spec.SealedEnv)), ", ")},
 		{"labels", pairs(i.Spec.Labels)}, {"partition", i.Spec.Partition}, {"replicate", replicateText(i.Spec)},

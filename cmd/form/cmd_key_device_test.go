@@ -15,9 +15,7 @@ import (
 // instance, and nothing else.
 func TestDevices(t *testing.T) {
 	h := newHome(t)
-	web, other := h.addInstance(appspec.Spec{
-		Policy: appspec.Policy{Name: "web", Replicas: 1},
-	}), h.addInstance(appspec.Spec{Policy: appspec.Policy{Name: "other", Replicas: 1}})
+	web, other := h.addInstance(appspec.Spec{Name: "web", Replicas: 1}), h.addInstance(appspec.Spec{Name: "other", Replicas: 1})
 	owner, ci := stmt.KeyOf(h.owner), stmt.KeyOf(testKey(7))
 	file := filepath.Join(h.dir, "ci.key")
 	must(t, keystore.Save(file, testKey(7), nil))
@@ -91,7 +89,7 @@ func TestDevices(t *testing.T) {
 
 func TestDelegateThatIsNoDeviceIsRemoved(t *testing.T) {
 	h := newHome(t)
-	web, key := h.addInstance(appspec.Spec{Policy: appspec.Policy{Name: "web", Replicas: 1}}), stmt.KeyOf(testKey(7)).String()
+	web, key := h.addInstance(appspec.Spec{Name: "web", Replicas: 1}), stmt.KeyOf(testKey(7)).String()
 	for _, args := range [][]string{{"manage", "delegate", "web", key}, {"key", "device", "rm", key}} {
 		if code, out, talk := h.form(args...); code != api.ExitOK {
 			t.Fatalf("form %v: exit %d, %s%s", args, code, out, talk)
@@ -104,9 +102,9 @@ func TestDelegateThatIsNoDeviceIsRemoved(t *testing.T) {
 
 func TestALimitedKeyGetsOnePlainRefusal(t *testing.T) {
 	h := newHome(t)
-	h.addInstance(appspec.Spec{Policy: appspec.Policy{Name: "web", Replicas: 1}})
-	h.addInstance(appspec.Spec{Policy: appspec.Policy{Name: "db", Replicas: 1}})
-	h.addInstance(appspec.Spec{Policy: appspec.Policy{Name: "blog", Replicas: 1}})
+	h.addInstance(appspec.Spec{Name: "web", Replicas: 1})
+	h.addInstance(appspec.Spec{Name: "db", Replicas: 1})
+	h.addInstance(appspec.Spec{Name: "blog", Replicas: 1})
 	ci, file := stmt.KeyOf(testKey(7)).String(), filepath.Join(h.dir, "ci.key")
 	h.wantMessage("key device add "+ci+" --may deploy:web", api.ExitOK)
 	h.wantMessage("manage delegate blog "+ci, api.ExitOK)

@@ -37,7 +37,7 @@ func TestPasswordIsTypedOnce(t *testing.T) {
 	for k, v := range map[string]string{"XDG_RUNTIME_DIR": h.dir, "FORM_TEST_MAIN": "1", "FORM_KEY_CACHE": "", "TERM": "xterm"} {
 		t.Setenv(k, v)
 	}
-	h.addInstance(appspec.Spec{Policy: appspec.Policy{Name: "web", Replicas: 1}})
+	h.addInstance(appspec.Spec{Name: "web", Replicas: 1})
 	must(t, keystore.Save(os.Getenv("FORM_KEY_FILE"), h.owner, []byte("sesame")))
 	typeIn := func(password string, wantCode int, want string) {
 		t.Helper()

@@ -19,7 +19,7 @@ import (
 
 func TestManageExplain(t *testing.T) {
 	h := newHome(t)
-	id := h.addInstance(appspec.Spec{Policy: appspec.Policy{Name: "web", Replicas: 1}})
+	id := h.addInstance(appspec.Spec{Name: "web", Replicas: 1})
 	a, b, c := stmt.Key{1}, stmt.Key{2}, stmt.Key{3}
 	due := int64(240)
 	x := api.Explain{
@@ -69,7 +69,7 @@ this node, last 5m0s: 1 of 4 moves
 
 func TestURLsWarnsOfADeadIngress(t *testing.T) {
 	h := newHome(t)
-	id := h.addInstance(appspec.Spec{Policy: appspec.Policy{Name: "web", Replicas: 1}, Settings: appspec.Settings{Expose: []string{"80/tcp public"}}})
+	id := h.addInstance(appspec.Spec{Name: "web", Replicas: 1, Expose: []string{"80/tcp public"}})
 	h.daemon.dead = stmt.KeyOf(testKey(3))
 	h.daemon.public = map[string][]api.PublicURL{id: {{URL: "https://web.example.org", Nodes: []stmt.Key{h.daemon.dead}}}}
 	code, out, talk := h.form("urls", "web")
@@ -81,12 +81,9 @@ func TestURLsWarnsOfADeadIngress(t *testing.T) {
 // get, inspect and --json show an instance's URLs. If it has none, get explains why.
 func TestPublicURLs(t *testing.T) {
 	h := newHome(t)
-	public := h.addInstance(appspec.Spec{
-		Policy:   appspec.Policy{Name: "web", Replicas: 1},
-		Settings: appspec.Settings{Expose: []string{"80/tcp public", "53/udp public"}},
-	})
-	h.addInstance(appspec.Spec{Policy: appspec.Policy{Name: "lone", Replicas: 1}, Settings: appspec.Settings{Expose: []string{"80/tcp public"}}})
-	h.addInstance(appspec.Spec{Policy: appspec.Policy{Name: "shut", Replicas: 1}, Settings: appspec.Settings{Expose: []string{"80/tcp"}}})
+	public := h.addInstance(appspec.Spec{Name: "web", Replicas: 1, Expose: []string{"80/tcp public", "53/udp public"}})
+	h.addInstance(appspec.Spec{Name: "lone", Replicas: 1, Expose: []string{"80/tcp public"}})
+	h.addInstance(appspec.Spec{Name: "shut", Replicas: 1, Expose: []string{"80/tcp"}})
 	one, two := stmt.KeyOf(testKey(3)), stmt.KeyOf(testKey(4))
 	urls := []api.PublicURL{
 		{URL: "https://web.me.example.org", Nodes: []stmt.Key{one, two}, Addresses: []string{"192.0.2.1"}},
@@ -124,7 +121,7 @@ func TestPublicURLs(t *testing.T) {
 // inspect reports a change that a concurrent change from another device overrode.
 func TestInspectShowsOmittedChanges(t *testing.T) {
 	h := newHome(t)
-	id := h.addInstance(appspec.Spec{Policy: appspec.Policy{Name: "web", Replicas: 1}})
+	id := h.addInstance(appspec.Spec{Name: "web", Replicas: 1})
 	pen := func() *crdt.Author {
 		a, err := authors.New(h.owner, testNet, h.daemon.OwnerStatements(stmt.KeyOf(h.owner)))
 		must(t, err)
@@ -152,7 +149,7 @@ func TestInspectShowsOmittedChanges(t *testing.T) {
 // A VM's log is on its host. If the host is dead, form must not wait for it.
 func TestLogsOfADeadHost(t *testing.T) {
 	h := newHome(t)
-	id := h.addInstance(appspec.Spec{Policy: appspec.Policy{Name: "web", Replicas: 1}})
+	id := h.addInstance(appspec.Spec{Name: "web", Replicas: 1})
 	must(t, h.daemon.SetClaims(context.Background(), []crdt.Claim{{Instance: id, Owner: stmt.KeyOf(h.owner), Phase: crdt.ClaimRunning, Generation: 1}}))
 	h.daemon.dead = h.daemon.View().Claims(id)[0].Node
 	code, _, talk := h.form("logs", "web")
@@ -193,7 +190,7 @@ func (h *home) wantMessage(command string, code int, texts ...string) string {
 
 func TestCommandsNameADeadHost(t *testing.T) {
 	h := newHome(t)
-	id := h.addInstance(appspec.Spec{Policy: appspec.Policy{Name: "web", Replicas: 1}})
+	id := h.addInstance(appspec.Spec{Name: "web", Replicas: 1})
 	h.addClaim(testKey(2), id, 0, crdt.ClaimRunning)
 	h.daemon.dead = stmt.KeyOf(testKey(2))
 	for _, command := range []string{"manage exec --timeout 5s web/0 -- true", "checkpoint create --timeout 5s web"} {

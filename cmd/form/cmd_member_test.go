@@ -20,8 +20,8 @@ import (
 func TestMembers(t *testing.T) {
 	h := newHome(t)
 	must(t, h.daemon.SetNode(context.Background(), crdt.Node{Name: "web1"}))
-	h.addInstance(appspec.Spec{Policy: appspec.Policy{Name: "web", Replicas: 1}})
-	h.addInstance(appspec.Spec{Policy: appspec.Policy{Name: "db", Replicas: 1}})
+	h.addInstance(appspec.Spec{Name: "web", Replicas: 1})
+	h.addInstance(appspec.Spec{Name: "db", Replicas: 1})
 	node, me, other := stmt.KeyOf(testKey(9)), stmt.KeyOf(h.owner), stmt.KeyOf(testKey(7))
 	code, out, talk := h.form("member", "ls", "--json")
 	var list []api.Member
@@ -101,7 +101,7 @@ func TestMemberAddKeepsLimits(t *testing.T) {
 	bounds := stmt.Quota{Replicas: 10, Memory: 8 << 30}
 	h.daemon.members = []crdt.Membership{{Key: byTicket, Returns: true}, {Key: byRoot, Returns: true}}
 	h.daemon.joined = []crdt.InviteState{{
-		InviteBody: stmt.InviteBody{Invite: stmt.KeyOf(testKey(7)), Roles: []stmt.Role{stmt.RoleOwner}, Quota: bounds}, Members: []stmt.Key{byTicket},
+		Invite: stmt.KeyOf(testKey(7)), Roles: []stmt.Role{stmt.RoleOwner}, Quota: bounds, Members: []stmt.Key{byTicket},
 	}}
 	for _, tt := range []struct {
 		args []string

@@ -210,7 +210,7 @@ func (l agentLaunch) deviceConfig(log *slog.Logger) (cfg meshagent.Config, conn 
 		return cfg, conn, usererr.Errorf(api.ExitUsage, "%q is not a network ID", l.Network)
 	}
 	cfg = meshagent.Config{
-		Identity: meshagent.Identity{Network: stmt.NetworkID(network), Settings: l.Settings, Owner: l.Owner, Device: stmt.KeyOf(key)}, Now: meshagent.Boottime, Log: log,
+		Network: stmt.NetworkID(network), Settings: l.Settings, Owner: l.Owner, Device: stmt.KeyOf(key), Now: meshagent.Boottime, Log: log,
 	}
 	cfg.Key, err = kit.MeshKey(key)
 	return cfg, swarm.Config{Key: func() (ed25519.PrivateKey, error) { return key, nil }, Owner: l.Owner, Logger: log}, err

@@ -45,7 +45,7 @@ func TestHelperNode(t *testing.T) {
 	}
 	h := newHome(t)
 	h.daemon.ip = ip
-	g := h.hostOnMesh(h.addInstance(appspec.Spec{Policy: appspec.Policy{Name: "hello", Replicas: 1}}))
+	g := h.hostOnMesh(h.addInstance(appspec.Spec{Name: "hello", Replicas: 1}))
 	srv := &http.Server{Handler: http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
 		_, _ = io.WriteString(w, "hello over the mesh") // the client checks it
 	})}

@@ -10,7 +10,7 @@ import (
 
 func TestNewServersHaveNames(t *testing.T) {
 	h := newHome(t)
-	h.addInstance(appspec.Spec{Policy: appspec.Policy{Name: "server", Replicas: 1}})
+	h.addInstance(appspec.Spec{Name: "server", Replicas: 1})
 	a, _, _ := h.app()
 	for name, want := range map[string]string{"": "server-2", "build": "build"} {
 		if got, err := a.freeName(t.Context(), name); err != nil || got != want {

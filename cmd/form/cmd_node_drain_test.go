@@ -16,7 +16,7 @@ import (
 // stopped or failed ones.
 func TestDrain(t *testing.T) {
 	h := newHome(t)
-	id := h.addInstance(appspec.Spec{Policy: appspec.Policy{Name: "web", Replicas: 3}})
+	id := h.addInstance(appspec.Spec{Name: "web", Replicas: 3})
 	claim := func(slot int, phase crdt.ClaimPhase, reason string) crdt.Claim {
 		return crdt.Claim{Instance: id, Owner: stmt.KeyOf(h.owner), Slot: slot, Phase: phase, Reason: reason, Generation: 1}
 	}
@@ -56,7 +56,7 @@ func TestDrain(t *testing.T) {
 // Replicas with volumes never move, so waiting for them would never end.
 func TestDrainLeavesVolumes(t *testing.T) {
 	h := newHome(t)
-	id := h.addInstance(appspec.Spec{Policy: appspec.Policy{Name: "db", Replicas: 1}, Labels: map[string]string{nodelabel.Volumes: nodelabel.VolumesKept}})
+	id := h.addInstance(appspec.Spec{Name: "db", Replicas: 1, Labels: map[string]string{nodelabel.Volumes: nodelabel.VolumesKept}})
 	must(t, h.daemon.SetClaims(context.Background(), []crdt.Claim{{Instance: id, Owner: stmt.KeyOf(h.owner), Phase: crdt.ClaimRunning, Generation: 1}}))
 	if code, _, talk := h.form("node", "drain", "--wait"); code != api.ExitFailed || !strings.Contains(talk, "with data cannot move: db/0") {
 		t.Errorf("%d %s", code, talk)

@@ -13,7 +13,7 @@ import (
 func TestAScriptForgetsTheOnlyNodeWithDataOnlyWithYes(t *testing.T) {
 	h := newHome(t)
 	node := stmt.KeyOf(testKey(9))
-	id := h.addInstance(appspec.Spec{Policy: appspec.Policy{Name: "db", Replicas: 1}, Labels: map[string]string{nodelabel.Volumes: nodelabel.VolumesKept}})
+	id := h.addInstance(appspec.Spec{Name: "db", Replicas: 1, Labels: map[string]string{nodelabel.Volumes: nodelabel.VolumesKept}})
 	must(t, h.daemon.SetClaims(t.Context(), []crdt.Claim{{Instance: id, Owner: stmt.KeyOf(h.owner), Phase: crdt.ClaimRunning, Generation: 1}}))
 	forget := "node forget --force " + node.String()
 	h.wantMessage(forget, api.ExitFailed, "db/0 would start empty", "nothing was changed", "add --yes")

@@ -23,7 +23,7 @@ func homeWithTwoPacks(t *testing.T) (h *home, older, newer string) {
 func TestANameOfSeveralPacksMeansTheReleaseOfItsInstance(t *testing.T) {
 	h, older, newer := homeWithTwoPacks(t)
 	h.wantMessage("pack export web -o web.car", api.ExitUsage, "matches 2 packs", "hint: use the CID")
-	id := h.addInstance(appspec.Spec{Policy: appspec.Policy{Name: "web", Replicas: 1}})
+	id := h.addInstance(appspec.Spec{Name: "web", Replicas: 1})
 	h.wantMessage("pack export web -o web.car", api.ExitUsage, "matches 2 packs", "form pack pull "+somePack)
 	for _, pack := range []string{newer, older} {
 		h.change(id, func(s *appspec.Spec) { s.Pack = pack })

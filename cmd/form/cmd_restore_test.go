@@ -159,7 +159,7 @@ func TestARestoreReadsTheHostsThatAnOlderFormRemembered(t *testing.T) {
 	h.daemon.listen(t)
 	must(t, h.daemon.SetNode(t.Context(), crdt.Node{Addrs: h.daemon.addrs}))
 	labels := map[string]string{nodelabel.Hosts: nodelabel.HostsNamed, nodelabel.Volumes: nodelabel.VolumesKept}
-	id := h.addInstance(appspec.Spec{Policy: appspec.Policy{Name: "db", Replicas: 1, Operators: []stmt.Key{stmt.KeyOf(testKey(2))}}, Labels: labels})
+	id := h.addInstance(appspec.Spec{Name: "db", Replicas: 1, Operators: []stmt.Key{stmt.KeyOf(testKey(2))}, Labels: labels})
 	h.deleteAsOlderForm(id)
 	a, _, _ := h.app()
 	writeProjectFile(t, filepath.Join(a.packStore().Dir+"-deleted-hosts", id), fmt.Sprintf(`{"hosts":[%q]}`, stmt.KeyOf(testKey(2))))

@@ -68,11 +68,11 @@ func newTaskHome(t *testing.T) *taskHome {
 	d.listen(t, func(n *p2p.Node) { n.Handle(api.ProtoExec, h.serveExec) })
 	must(t, d.SetNode(t.Context(), crdt.Node{Addrs: d.addrs}))
 	h.web = h.addInstance(appspec.Spec{
-		Policy:   appspec.Policy{Name: "web", Replicas: 2},
-		Orders:   appspec.Orders{Phase: appspec.PhaseStopped},
-		Settings: appspec.Settings{DiskBytes: 500 << 30, Expose: []string{"80/tcp"}},
-		Env:      map[string]string{"MODE": "live"},
-		Labels:   map[string]string{nodelabel.Volumes: nodelabel.VolumesKept, "disk": "ssd"},
+		Name: "web", Replicas: 2,
+		Phase:     appspec.PhaseStopped,
+		DiskBytes: 500 << 30, Expose: []string{"80/tcp"},
+		Env:    map[string]string{"MODE": "live"},
+		Labels: map[string]string{nodelabel.Volumes: nodelabel.VolumesKept, "disk": "ssd"},
 	})
 	if code, _, talk := h.formWithStdin(hunter, "secret", "set", "web", "DB", "--env"); code != 0 {
 		t.Fatal(talk)
@@ -218,8 +218,8 @@ func TestOnlyAbandonedTasksAreSwept(t *testing.T) {
 	leave := func(name, source, reason string, age time.Duration, phase appspec.Phase, replicas int) {
 		task := guestwire.Task{ID: name, Source: source, Created: time.Now().Add(-age).Unix()}
 		h.addInstance(appspec.Spec{
-			Policy: appspec.Policy{Name: name, Replicas: replicas},
-			Orders: appspec.Orders{Phase: phase},
+			Name: name, Replicas: replicas,
+			Phase:  phase,
 			Labels: map[string]string{nodelabel.Tasks: nodelabel.TasksRun},
 			Env:    map[string]string{guestwire.TaskVariable: task.String(), "REASON": reason},
 		})

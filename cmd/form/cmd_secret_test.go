@@ -64,7 +64,7 @@ const hunter = "hunter2-9f1c"
 // form's output, the state or the API.
 func TestSecrets(t *testing.T) {
 	h := newHome(t)
-	id := h.addInstance(appspec.Spec{Policy: appspec.Policy{Name: "web", Replicas: 2}})
+	id := h.addInstance(appspec.Spec{Name: "web", Replicas: 2})
 	var said bytes.Buffer
 	ok := func(want, stdin string, args ...string) string {
 		t.Helper()
@@ -150,7 +150,7 @@ func TestAChangedVariableRestartsItsProgramUnlessToldNotTo(t *testing.T) {
 
 func TestSecretsRefused(t *testing.T) {
 	h := newHome(t)
-	h.addInstance(appspec.Spec{Policy: appspec.Policy{Name: "web", Replicas: 1}})
+	h.addInstance(appspec.Spec{Name: "web", Replicas: 1})
 	big := filepath.Join(h.dir, "big")
 	must(t, os.WriteFile(big, make([]byte, crdt.MaxSecretValue+1), 0o600))
 	for _, tc := range []struct {
@@ -186,7 +186,7 @@ func TestSecretsRefused(t *testing.T) {
 // ship --wait and update --wait re-encrypt the secrets that an instance waits for.
 func TestWaitResyncsSecrets(t *testing.T) {
 	h := newHome(t)
-	id := h.addInstance(appspec.Spec{Policy: appspec.Policy{Name: "web", Replicas: 1}})
+	id := h.addInstance(appspec.Spec{Name: "web", Replicas: 1})
 	if code, _, talk := h.formWithStdin(hunter, "secret", "set", "web", "DB"); code != api.ExitOK {
 		t.Fatal(talk)
 	}
@@ -209,7 +209,7 @@ func TestWaitResyncsSecrets(t *testing.T) {
 // A peer that lies about the members cannot get a secret encrypted for other keys.
 func TestSecretsGoOnlyToMembers(t *testing.T) {
 	h := newHome(t)
-	id := h.addInstance(appspec.Spec{Policy: appspec.Policy{Name: "web", Replicas: 1, Operators: []stmt.Key{stmt.KeyOf(testKey(2))}}})
+	id := h.addInstance(appspec.Spec{Name: "web", Replicas: 1, Operators: []stmt.Key{stmt.KeyOf(testKey(2))}})
 	h.addClaim(testKey(2), id, 0, crdt.ClaimRunning)
 	h.addClaim(testKey(3), id, 0, crdt.ClaimRunning) // not on the operators list
 	h.addClaim(testKey(2), id, 1, crdt.ClaimRunning) // a slot beyond the number of replicas

@@ -231,7 +231,7 @@ func TestCommandsWaitForTheVMs(t *testing.T) {
 		"secret set web KEY": "timed out",
 	} {
 		h := newHome(t)
-		id := h.addInstance(appspec.Spec{Policy: appspec.Policy{Name: "web", Replicas: 2}})
+		id := h.addInstance(appspec.Spec{Name: "web", Replicas: 2})
 		h.daemon.word = api.StatusSuccess
 		h.daemon.claims = func(s appspec.Spec) []crdt.Claim {
 			ready := crdt.Claim{Instance: id, Node: stmt.KeyOf(testKey(9)), Phase: crdt.ClaimRunning, Ready: true, Pack: s.Pack, SpecGeneration: s.Generation}
@@ -245,7 +245,7 @@ func TestCommandsWaitForTheVMs(t *testing.T) {
 
 func TestAnUpdateDoesNotFailForAnEarlierUndo(t *testing.T) {
 	h := newHome(t)
-	h.addInstance(appspec.Spec{Policy: appspec.Policy{Name: "web", Replicas: 1}})
+	h.addInstance(appspec.Spec{Name: "web", Replicas: 1})
 	h.change(h.daemon.View().InstancesOf(stmt.KeyOf(h.owner))[0].ID, func(s *appspec.Spec) {
 		previous := *s
 		s.Env = map[string]string{"A": "broken"}

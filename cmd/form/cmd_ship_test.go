@@ -57,7 +57,7 @@ func TestServeUntilStored(t *testing.T) {
 		t.Run(tc.name, func(t *testing.T) {
 			h := newHome(t)
 			h.daemon.word, h.daemon.wanted = tc.word, tc.wanted
-			inst := h.addInstance(appspec.Spec{Policy: appspec.Policy{Name: "web", Replicas: 1}})
+			inst := h.addInstance(appspec.Spec{Name: "web", Replicas: 1})
 			if tc.pack != somePack {
 				_, c, _ := h.app()
 				must(t, edit.Spec(context.Background(), c, api.Instance{ID: inst, Owner: stmt.KeyOf(h.owner)}, func(s *appspec.Spec) { s.Pack = tc.pack }))
@@ -100,10 +100,7 @@ func TestATimeoutNamesTheStepThatItEnds(t *testing.T) {
 func TestServeUntilStoredAwaitsOneFencedReplica(t *testing.T) {
 	h := newHome(t)
 	h.daemon.wanted = 1
-	inst := h.addInstance(appspec.Spec{
-		Policy:   appspec.Policy{Name: "web", Replicas: 3, Voters: []stmt.Key{stmt.KeyOf(testKey(2))}},
-		Settings: appspec.Settings{Partition: appspec.PartitionFence},
-	})
+	inst := h.addInstance(appspec.Spec{Name: "web", Replicas: 3, Voters: []stmt.Key{stmt.KeyOf(testKey(2))}, Partition: appspec.PartitionFence})
 	h.addClaim(testKey(2), inst, 0, crdt.ClaimFetching)
 	must(t, h.daemon.SetNode(t.Context(), crdt.Node{Holds: []string{somePack}}))
 	_, c, _ := h.app()
@@ -116,7 +113,7 @@ func TestServeUntilStoredAwaitsOneFencedReplica(t *testing.T) {
 func TestServeUntilStoredKeepsTheLastReply(t *testing.T) {
 	h := newHome(t)
 	h.daemon.wanted = 3
-	inst := h.addInstance(appspec.Spec{Policy: appspec.Policy{Name: "web", Replicas: 1}})
+	inst := h.addInstance(appspec.Spec{Name: "web", Replicas: 1})
 	end := make(chan struct{})
 	defer close(end)
 	var asked atomic.Int32

@@ -16,11 +16,8 @@ func TestUpdateVoters(t *testing.T) {
 	h := newHome(t)
 	self := stmt.KeyOf(testKey(9))
 	must(t, h.daemon.SetNode(t.Context(), crdt.Node{Total: crdt.Resources{CPUs: 4, Memory: 8 << 30, Disk: 100 << 30}}))
-	plain := h.addInstance(appspec.Spec{Policy: appspec.Policy{Name: "plain", Replicas: 1}})
-	id := h.addInstance(appspec.Spec{
-		Policy:   appspec.Policy{Name: "web", Replicas: 1, Voters: []stmt.Key{{1}, {2}, {3}}},
-		Settings: appspec.Settings{Partition: appspec.PartitionFence},
-	})
+	plain := h.addInstance(appspec.Spec{Name: "plain", Replicas: 1})
+	id := h.addInstance(appspec.Spec{Name: "web", Replicas: 1, Voters: []stmt.Key{{1}, {2}, {3}}, Partition: appspec.PartitionFence})
 	code, out, talk := h.form("manage", "update", "web", "--voters", "auto")
 	s := h.spec(id)
 	if code != api.ExitOK || out != "web: updating\n" || s.Term != 1 || !slices.Contains(s.Voters, self) || s.Recreate != 0 {
@@ -44,9 +41,9 @@ func TestTheWarningAboutVotersCountsTheHosts(t *testing.T) {
 		hosts = append(hosts, h.addNodeRecord(testKey(2+n), crdt.Node{Labels: namedHosts, Total: crdt.Resources{CPUs: 4, Memory: 8 << 30, Disk: 100 << 30}}))
 	}
 	h.addInstance(appspec.Spec{
-		Policy:   appspec.Policy{Name: "db", Replicas: 1, Voters: hosts[:1], Operators: hosts[:2]},
-		Settings: appspec.Settings{Partition: appspec.PartitionFence},
-		Labels:   namedHosts,
+		Name: "db", Replicas: 1, Voters: hosts[:1], Operators: hosts[:2],
+		Partition: appspec.PartitionFence,
+		Labels:    namedHosts,
 	})
 	h.wantMessage("manage update db --voters auto", api.ExitOK, "1 voter among its 2 hosts", "name three or more hosts")
 }

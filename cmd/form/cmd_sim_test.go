@@ -166,7 +166,7 @@ func TestTiersAreDocumented(t *testing.T) {
 	head("Verb")
 	for _, v := range scenario.Verbs {
 		row(v.Name, func(tier string) *scenario.Plan {
-			return &scenario.Plan{Scenario: &scenario.Scenario{Tiers: []string{tier}}, Nodes: 6, Steps: []scenario.Step{{Action: scenario.Action{Do: v.Name}}}}
+			return &scenario.Plan{Scenario: &scenario.Scenario{Tiers: []string{tier}}, Nodes: 6, Steps: []scenario.Step{{Do: v.Name}}}
 		})
 	}
 	b.WriteString("\n")

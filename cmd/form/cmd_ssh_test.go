@@ -26,7 +26,7 @@ func TestRefusedLogin(t *testing.T) {
 	must(t, err)
 	hostKey := string(ssh.MarshalAuthorizedKey(public))
 	web := api.Instance{
-		ID: h.addInstance(appspec.Spec{Policy: appspec.Policy{Name: "web", Replicas: 1}}), Name: "web", Pack: somePack, Owner: stmt.KeyOf(h.owner),
+		ID: h.addInstance(appspec.Spec{Name: "web", Replicas: 1}), Name: "web", Pack: somePack, Owner: stmt.KeyOf(h.owner),
 		Replicas: []api.Replica{{Node: stmt.KeyOf(testKey(9)), SSHHostKey: &hostKey, Phase: "running", Ready: true, Live: "alive"}},
 	}
 	for _, c := range []struct {

@@ -16,7 +16,7 @@ import (
 // For every status, the word goes to stdout and the reason to stderr.
 func TestStatusSaysTheReason(t *testing.T) {
 	h := newHome(t)
-	h.addInstance(appspec.Spec{Policy: appspec.Policy{Name: "web", Replicas: 5}})
+	h.addInstance(appspec.Spec{Name: "web", Replicas: 5})
 	for _, tc := range []struct{ word, reason, out string }{
 		{api.StatusPending, "replica 0 is launching: GET /up: 400 Bad Request", "PENDING\n"},
 		{api.StatusSuccess, "2 of 5 replicas ready: no other node is eligible", "SUCCESS\n"},
@@ -44,7 +44,7 @@ func TestStatusSaysTheReason(t *testing.T) {
 // If two people ship at once, the overtaken release fails instead of waiting for ever.
 func TestOvertakenReleaseEnds(t *testing.T) {
 	h := newHome(t)
-	id := h.addInstance(appspec.Spec{Policy: appspec.Policy{Name: "web", Replicas: 1}})
+	id := h.addInstance(appspec.Spec{Name: "web", Replicas: 1})
 	h.daemon.word = api.StatusPending
 	var asked atomic.Int32
 	h.daemon.status = func(*crdt.View, appspec.Spec) (string, string) {
@@ -73,7 +73,7 @@ const overtaking = "bafyreigh2akiscaildcqabsyg3dfr6chu3fgpregiymsck7e7aqa4s52zy"
 
 func TestListExplainsASuccessWithTooFewReplicas(t *testing.T) {
 	h := newHome(t)
-	h.addInstance(appspec.Spec{Policy: appspec.Policy{Name: "web", Replicas: 5}})
+	h.addInstance(appspec.Spec{Name: "web", Replicas: 5})
 	h.daemon.word, h.daemon.reason = api.StatusSuccess, "2 of 5 replicas ready: no other node is eligible"
 	if code, _, talk := h.form("ls"); code != api.ExitOK || talk != "web: "+h.daemon.reason+"\n" {
 		t.Errorf("exit %d, stderr %q", code, talk)
@@ -104,7 +104,7 @@ func TestFailureHints(t *testing.T) {
 	}{{name: "never ran"}, {name: "ran", started: 1, log: true}, {name: "the replica's node is dead", started: 1, dead: true}} {
 		t.Run(tc.name, func(t *testing.T) {
 			h := newHome(t)
-			id := h.addInstance(appspec.Spec{Policy: appspec.Policy{Name: "web", Replicas: 1}})
+			id := h.addInstance(appspec.Spec{Name: "web", Replicas: 1})
 			h.daemon.word = api.StatusFailure
 			must(t, h.daemon.SetClaims(t.Context(), []crdt.Claim{{Instance: id, Owner: stmt.KeyOf(h.owner), Phase: crdt.ClaimFailed, StartedAt: tc.started}}))
 			if tc.dead {
@@ -123,7 +123,7 @@ func TestFailureHints(t *testing.T) {
 // form status --watch returns at the first ready replica, so it cannot continue --wait=all.
 func TestTimeoutOfWaitAll(t *testing.T) {
 	h := newHome(t)
-	id := h.addInstance(appspec.Spec{Policy: appspec.Policy{Name: "web", Replicas: 3}})
+	id := h.addInstance(appspec.Spec{Name: "web", Replicas: 3})
 	h.daemon.word = api.StatusSuccess
 	if _, talk := h.wantTimeout("manage restart web --wait=all", "form inspect "+id); strings.Contains(talk, "--watch") {
 		t.Error(talk)
@@ -132,7 +132,7 @@ func TestTimeoutOfWaitAll(t *testing.T) {
 
 func TestWatchedStatusTellsItsReasonOnce(t *testing.T) {
 	h := newHome(t)
-	h.addInstance(appspec.Spec{Policy: appspec.Policy{Name: "web", Replicas: 5}})
+	h.addInstance(appspec.Spec{Name: "web", Replicas: 5})
 	h.daemon.word, h.daemon.reason = api.StatusSuccess, "2 of 5 replicas ready: no other node is eligible"
 	if _, out, talk := h.form("status", "web", "--watch"); strings.Count(out+talk, "no other node") != 1 {
 		t.Error(out, talk)

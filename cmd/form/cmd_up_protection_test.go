@@ -316,9 +316,9 @@ func TestAFurtherServiceGetsTheProtectionOfItsProject(t *testing.T) {
 	}
 
 	id := h.addInstance(appspec.Spec{
-		Policy:   appspec.Policy{Name: "vault-old", Grant: custody.NewGrant(1, true)},
-		Settings: appspec.Settings{Expose: []string{"80/tcp"}},
-		Env:      map[string]string{appinfo.ProjectVariable: "vault", appinfo.ServiceVariable: "old"},
+		Name: "vault-old", Grant: custody.NewGrant(1, true),
+		Expose: []string{"80/tcp"},
+		Env:    map[string]string{appinfo.ProjectVariable: "vault", appinfo.ServiceVariable: "old"},
 	})
 	h.change("web", func(c *client.Client, _ api.Instance) error {
 		_, err := lifecycle.Delete(t.Context(), c, api.Instance{ID: id})

@@ -241,15 +241,9 @@ func TestUpGivesASiteItsPasswordBeforeItsFirstStart(t *testing.T) {
 
 func TestUpAndDownLeaveOtherInstancesAlone(t *testing.T) {
 	h := newComposeHome(t)
-	h.addInstance(appspec.Spec{Policy: appspec.Policy{Name: "shop-web"}})
-	h.addInstance(appspec.Spec{
-		Policy: appspec.Policy{Name: "shop-clone"},
-		Env:    map[string]string{appinfo.ProjectVariable: "shop", appinfo.ServiceVariable: "db"},
-	})
-	h.addInstance(appspec.Spec{
-		Policy: appspec.Policy{Name: "shop-a-b"},
-		Env:    map[string]string{appinfo.ProjectVariable: "shop-a", appinfo.ServiceVariable: "b"},
-	})
+	h.addInstance(appspec.Spec{Name: "shop-web"})
+	h.addInstance(appspec.Spec{Name: "shop-clone", Env: map[string]string{appinfo.ProjectVariable: "shop", appinfo.ServiceVariable: "db"}})
+	h.addInstance(appspec.Spec{Name: "shop-a-b", Env: map[string]string{appinfo.ProjectVariable: "shop-a", appinfo.ServiceVariable: "b"}})
 	for _, name := range []string{"web", "clone", "a-b"} {
 		h.setServices(dbService, name+": {image: app:1}")
 		h.expect("up -d", api.ExitUsage, "", "does not belong to the project")

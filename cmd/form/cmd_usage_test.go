@@ -39,8 +39,8 @@ func (u *fixedUsage) ReceiptOwners(context.Context, api.UsageOptions) ([]api.Rec
 
 func (u *fixedUsage) Receipts(context.Context, api.UsageOptions) (page api.ReceiptPage, _ error) {
 	r := receipt.Receipt{Network: testNet, Owner: u.owner, To: time.Date(2026, 1, 5, 0, 0, 0, 0, time.UTC).Unix(), Lines: []receipt.Line{{
-		Subject: receipt.Subject{Instance: u.instance, Name: "007", Source: receipt.Measured},
-		Amounts: receipt.Amounts{RunningMillis: 3600e3, CPUMillis: 60e3, MemoryKiBSeconds: 3600 << 20, SentBytes: 1 << 20},
+		Instance: u.instance, Name: "007", Source: receipt.Measured,
+		RunningMillis: 3600e3, CPUMillis: 60e3, MemoryKiBSeconds: 3600 << 20, SentBytes: 1 << 20,
 	}}}
 	for r.Seq < 3 {
 		r.Seq, r.From, r.To, r.Open = r.Seq+1, r.To, r.To+3600, r.Seq == 2
@@ -56,10 +56,7 @@ func (u *fixedUsage) Receipts(context.Context, api.UsageOptions) (page api.Recei
 func TestTopAndUsagePrintWhatTheNodeReports(t *testing.T) {
 	h := newHome(t)
 	u := &h.daemon.usage
-	*u = fixedUsage{t: t, owner: stmt.KeyOf(h.owner), instance: h.addInstance(appspec.Spec{
-		Policy:   appspec.Policy{Name: "007", Replicas: 1},
-		Settings: appspec.Settings{Pack: somePack},
-	})}
+	*u = fixedUsage{t: t, owner: stmt.KeyOf(h.owner), instance: h.addInstance(appspec.Spec{Name: "007", Replicas: 1, Pack: somePack})}
 	want := func(stdin, command string, exit int, parts ...string) (stdout string) {
 		t.Helper()
 		code, stdout, stderr := h.formWithStdin(stdin, strings.Fields(command)...)

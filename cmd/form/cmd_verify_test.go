@@ -27,7 +27,7 @@ func verifiedHome(t *testing.T) (h *home, id, pack string) {
 	pack = shelf.pack("the layer of web", "a", func(r *rootnode.Root) { r.Description = "only in the root" })
 	other := shelf.pack("another layer", "b", nil)
 	shelf.close()
-	id = h.addInstance(appspec.Spec{Policy: appspec.Policy{Name: "web", Replicas: 1}})
+	id = h.addInstance(appspec.Spec{Name: "web", Replicas: 1})
 	h.change(id, func(s *appspec.Spec) { s.Pack = pack })
 	must(t, h.daemon.SetClaims(t.Context(), []crdt.Claim{{Instance: id, Phase: crdt.ClaimRunning, Ready: true, Pack: pack, Accel: "kvm"}}))
 	h.wantOutput("pack export "+pack+" -o web.car", pack)

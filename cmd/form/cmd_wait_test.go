@@ -47,10 +47,10 @@ func TestUpNoWaitKeepsOnlyTheOrderOfDependsOn(t *testing.T) {
 
 func TestWaitTellsTheOutcomeByItsExitCode(t *testing.T) {
 	h := newComposeHome(t)
-	h.addInstance(appspec.Spec{Policy: appspec.Policy{Name: "web", Replicas: 1}})
-	h.addInstance(appspec.Spec{Policy: appspec.Policy{Name: "half", Replicas: 2}})
-	h.addInstance(appspec.Spec{Policy: appspec.Policy{Name: "broken", Replicas: 1}})
-	h.addInstance(appspec.Spec{Policy: appspec.Policy{Name: "off", Replicas: 1}, Orders: appspec.Orders{Phase: appspec.PhaseStopped}})
+	h.addInstance(appspec.Spec{Name: "web", Replicas: 1})
+	h.addInstance(appspec.Spec{Name: "half", Replicas: 2})
+	h.addInstance(appspec.Spec{Name: "broken", Replicas: 1})
+	h.addInstance(appspec.Spec{Name: "off", Replicas: 1, Phase: appspec.PhaseStopped})
 	h.states.Store("broken", crdt.Claim{Phase: crdt.ClaimFailed, Reason: "no disk"})
 	h.states.Store("off", crdt.Claim{Phase: crdt.ClaimStopped})
 	for _, tt := range []struct {

@@ -111,7 +111,7 @@ func (h *teeHome) forget(pattern string) {
 
 func TestANameLeadsOnlyToTheInstanceThatIsSignedWithIt(t *testing.T) {
 	h := newTEEHome(t)
-	web := h.addInstance(appspec.Spec{Policy: appspec.Policy{Name: "web", Replicas: 1}})
+	web := h.addInstance(appspec.Spec{Name: "web", Replicas: 1})
 	h.ship()
 	replica := api.Replica{Node: teeNode, Phase: "running", Ready: true, Address: new("10.1.2.3")}
 	h.lie(map[string]any{"/instances": []api.Instance{{ID: web, Name: "db", Owner: stmt.KeyOf(h.owner), Replicas: []api.Replica{replica}}}})
@@ -130,7 +130,7 @@ func TestANameLeadsOnlyToTheInstanceThatIsSignedWithIt(t *testing.T) {
 
 func TestAWithdrawnGrantIsNeverSignedAgain(t *testing.T) {
 	h := newTEEHome(t)
-	h.addInstance(appspec.Spec{Policy: appspec.Policy{Name: "web", Replicas: 1}})
+	h.addInstance(appspec.Spec{Name: "web", Replicas: 1})
 	h.ship()
 	device := stmt.KeyOf(testKey(77)).String()
 	h.expect(0, "key device add "+device+" --may deploy:db")

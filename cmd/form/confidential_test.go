@@ -286,10 +286,10 @@ func (h *teeHome) lie(answers map[string]any) {
 func TestALyingNodeGetsNothingInTheClear(t *testing.T) {
 	h := newTEEHome(t)
 	owner, ordinary := stmt.KeyOf(h.owner), h.putPack("")
-	oldID := h.addInstance(appspec.Spec{Policy: appspec.Policy{Name: "db", Replicas: 1}})
+	oldID := h.addInstance(appspec.Spec{Name: "db", Replicas: 1})
 	beforeDeletion := api.Statements{Statements: h.daemon.OwnerStatements(owner)}
 	h.expect(0, "rm db --yes")
-	otherID, id := h.addInstance(appspec.Spec{Policy: appspec.Policy{Name: "web", Replicas: 1}}), h.ship()
+	otherID, id := h.addInstance(appspec.Spec{Name: "web", Replicas: 1}), h.ship()
 	beforeUpdate := api.Statements{Statements: h.daemon.OwnerStatements(owner)}
 	h.expect(0, "manage update db --plain-peer web")
 	as := func(id string) []api.Instance {

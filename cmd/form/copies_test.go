@@ -16,7 +16,7 @@ import (
 func TestStatusNamesTheCommandThatGivesCopies(t *testing.T) {
 	h := newHome(t)
 	labels := map[string]string{nodelabel.Volumes: nodelabel.VolumesKept}
-	id := h.addInstance(appspec.Spec{Policy: appspec.Policy{Name: "db", Replicas: 1}, Labels: labels})
+	id := h.addInstance(appspec.Spec{Name: "db", Replicas: 1, Labels: labels})
 	const command = "update db --replicate sync"
 	if _, _, talk := h.form("status", "db"); !strings.Contains(talk, "form "+command+"\n") {
 		t.Fatalf("form status says %q", talk)
@@ -83,7 +83,7 @@ func TestLsShowsTheLeastProtectedReplica(t *testing.T) {
 func TestAnAppWithoutDataRisksNothing(t *testing.T) {
 	h := newHome(t)
 	id := h.addInstance(appspec.Spec{
-		Policy: appspec.Policy{Name: "web", Replicas: 1, Replicate: appspec.ReplicateSync},
+		Name: "web", Replicas: 1, Replicate: appspec.ReplicateSync,
 		Labels: map[string]string{nodelabel.Copies: nodelabel.CopiesKept},
 	})
 	must(t, h.daemon.SetNode(t.Context(), crdt.Node{Name: "alpha", Labels: map[string]string{nodelabel.Copies: nodelabel.CopiesKept}}))
@@ -107,7 +107,7 @@ func TestAnAppWithoutDataRisksNothing(t *testing.T) {
 		t.Errorf("form status says: %s", all)
 	}
 	h.addInstance(appspec.Spec{
-		Policy: appspec.Policy{Name: "other", Replicas: 1, Replicate: appspec.ReplicateSync},
+		Name: "other", Replicas: 1, Replicate: appspec.ReplicateSync,
 		Labels: map[string]string{nodelabel.Volumes: nodelabel.VolumesKept},
 	})
 	claim(codes.WrittenNothing)

@@ -28,7 +28,7 @@ func TestForwardEndsWithTheGuest(t *testing.T) {
 	guestPollInterval = 20 * time.Millisecond
 	t.Cleanup(func() { guestPollInterval = old })
 	h := newHome(t)
-	id := h.addInstance(appspec.Spec{Policy: appspec.Policy{Name: "db", Replicas: 1}})
+	id := h.addInstance(appspec.Spec{Name: "db", Replicas: 1})
 	started := func(sec int64) {
 		t.Helper()
 		if err := h.daemon.SetClaims(t.Context(), []crdt.Claim{{
@@ -100,7 +100,7 @@ func TestParseForward(t *testing.T) {
 
 func TestForwardToADeletedInstanceSaysWhatToDo(t *testing.T) {
 	h := newHome(t)
-	id := h.addInstance(appspec.Spec{Policy: appspec.Policy{Name: "db", Replicas: 1}})
+	id := h.addInstance(appspec.Spec{Name: "db", Replicas: 1})
 	h.wantMessage("rm db", api.ExitOK, "")
 	a, c, _ := h.app()
 	err := a.newForward(t.Context(), c, id, client.Ref{Text: "db", Name: "db", Slot: -1}, 5432).serve(t.Context(), c, nil)

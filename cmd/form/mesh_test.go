@@ -23,7 +23,6 @@ import (
 	"github.com/formthefog/formation/cmd/internal/owner/conn/meshagent"
 	"github.com/formthefog/formation/cmd/internal/protocol/api"
 	"github.com/formthefog/formation/cmd/internal/protocol/keystore"
-	"github.com/formthefog/formation/cmd/internal/protocol/meshpeers"
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/reach"
@@ -155,7 +154,7 @@ func (h *home) runtimeDir() {
 // address. The agent starts automatically, and only once.
 func TestProxyOverTheMesh(t *testing.T) {
 	h := newHome(t)
-	id := h.addInstance(appspec.Spec{Policy: appspec.Policy{Name: "hello", Replicas: 1}})
+	id := h.addInstance(appspec.Spec{Name: "hello", Replicas: 1})
 	g := h.hostOnMesh(id)
 	h.runtimeDir()
 	g.serve(t, 8080, "hello over the mesh\n")
@@ -234,7 +233,7 @@ func TestAutoFallsBackFromMeshToStream(t *testing.T) {
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			h := newHome(t)
-			id := h.addInstance(appspec.Spec{Policy: appspec.Policy{Name: "hello", Replicas: 1}})
+			id := h.addInstance(appspec.Spec{Name: "hello", Replicas: 1})
 			g := h.hostOnMesh(id)
 			h.useKit()
 			g.serve(t, 8080, mesh)
@@ -262,7 +261,7 @@ func TestAutoFallsBackFromMeshToStream(t *testing.T) {
 // The agent remembers a silent guest and tells the next form at once. --via mesh ignores that.
 func TestSilentGuest(t *testing.T) {
 	h := newHome(t)
-	id := h.addInstance(appspec.Spec{Policy: appspec.Policy{Name: "hello", Replicas: 1}})
+	id := h.addInstance(appspec.Spec{Name: "hello", Replicas: 1})
 	g := h.hostOnMesh(id)
 	h.useKit()
 	h.runtimeDir()
@@ -296,7 +295,7 @@ func TestSilentGuest(t *testing.T) {
 // A device's key cannot register itself, so form prints the command for the owner.
 func TestDeviceKeyCannotRegisterItself(t *testing.T) {
 	h := newHome(t)
-	id := h.addInstance(appspec.Spec{Policy: appspec.Policy{Name: "hello", Replicas: 1}})
+	id := h.addInstance(appspec.Spec{Name: "hello", Replicas: 1})
 	g := h.hostOnMesh(id)
 	g.serve(t, 8080, "by the mesh\n")
 	lent := testKey(7)
@@ -347,7 +346,7 @@ func TestPeerEndpoint(t *testing.T) {
 		{"203.0.113.7:5\nPostUp = id", nil, ""}, {"[fe80::1%x\nPostUp = id\n]:5", nil, ""}, {"0.0.0.0:5", nil, ""}, {"224.0.0.1:5", nil, ""},
 		{"", []string{"/ip4/203.0.113.9/udp/5/quic-v1/p2p-circuit", "/ip6zone/x\nPostUp = id/ip6/fe80::1/udp/5/quic-v1", "", "x"}, ""},
 	} {
-		p := meshagent.Peer{Peer: meshpeers.Peer{Party: reach.Party{Node: node}}, Endpoint: c.claim}
+		p := meshagent.Peer{Node: node, Endpoint: c.claim}
 		if got := peerEndpoint(p, []api.Node{{Key: stmt.Key{2}, Addrs: []string{"/ip4/203.0.113.1/udp/1/quic-v1"}}, {Key: node, Addrs: c.addrs}}); got != c.want {
 			t.Errorf("%q and %q: %q, want %q", c.claim, c.addrs, got, c.want)
 		}
@@ -379,7 +378,7 @@ func residentMemory(t *testing.T, pid int) string {
 
 func TestAgentStopsWithoutFormd(t *testing.T) {
 	h := newHome(t)
-	g := h.hostOnMesh(h.addInstance(appspec.Spec{Policy: appspec.Policy{Name: "hello", Replicas: 1}}))
+	g := h.hostOnMesh(h.addInstance(appspec.Spec{Name: "hello", Replicas: 1}))
 	h.runtimeDir()
 	g.serve(t, 8080, "hello\n")
 	h.wantMessage("proxy --via mesh hello 8080", api.ExitOK, "")

@@ -43,11 +43,11 @@ func TestReadersIncludeIngressesLaterHostsAndFormerHosts(t *testing.T) {
 	h.addNodeRecord(testKey(4), crdt.Node{Name: "front", Labels: map[string]string{nodelabel.Ingress: "on"}})
 	h.addNodeRecord(testKey(5), crdt.Node{Name: "closed", Labels: map[string]string{nodelabel.Ingress: "on", nodelabel.Hosts: nodelabel.HostsNamed, nodelabel.Accept: "keys:"}})
 	id := h.addInstance(appspec.Spec{
-		Policy:   appspec.Policy{Name: "shop", Replicas: 2, Operators: []stmt.Key{first, later}},
-		Settings: appspec.Settings{Expose: []string{"80/tcp public"}},
-		Labels:   namedHosts,
+		Name: "shop", Replicas: 2, Operators: []stmt.Key{first, later},
+		Expose: []string{"80/tcp public"},
+		Labels: namedHosts,
 	})
-	h.addInstance(appspec.Spec{Policy: appspec.Policy{Name: "db", Replicas: 1}, Settings: appspec.Settings{Expose: []string{"5432/tcp"}}})
+	h.addInstance(appspec.Spec{Name: "db", Replicas: 1, Expose: []string{"5432/tcp"}})
 	h.addClaim(testKey(2), id, 0, crdt.ClaimRunning)
 	if code, _, talk := h.formWithStdin("value", "secret", "set", "shop", "DB"); code != api.ExitOK {
 		t.Fatal(talk)

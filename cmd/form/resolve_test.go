@@ -13,7 +13,7 @@ import (
 // a hint.
 func TestReadingWithoutKit(t *testing.T) {
 	h := newHome(t)
-	id := h.addInstance(appspec.Spec{Policy: appspec.Policy{Name: "web", Replicas: 1}})
+	id := h.addInstance(appspec.Spec{Name: "web", Replicas: 1})
 	t.Setenv("FORM_KEY_FILE", "")
 	owner := stmt.KeyOf(h.owner)
 	for _, tc := range []struct {
@@ -44,13 +44,13 @@ func TestExplainNamesAnyOwnersInstance(t *testing.T) {
 	h := newHome(t)
 	me := h.owner
 	h.owner = testKey(3)
-	theirs := h.addInstance(appspec.Spec{Policy: appspec.Policy{Name: "shop", Replicas: 1}})
-	h.addInstance(appspec.Spec{Policy: appspec.Policy{Name: "web", Replicas: 1}})
-	h.addInstance(appspec.Spec{Policy: appspec.Policy{Name: "blog", Replicas: 1}})
+	theirs := h.addInstance(appspec.Spec{Name: "shop", Replicas: 1})
+	h.addInstance(appspec.Spec{Name: "web", Replicas: 1})
+	h.addInstance(appspec.Spec{Name: "blog", Replicas: 1})
 	h.owner = testKey(4)
-	h.addInstance(appspec.Spec{Policy: appspec.Policy{Name: "blog", Replicas: 1}})
+	h.addInstance(appspec.Spec{Name: "blog", Replicas: 1})
 	h.owner = me
-	mine := h.addInstance(appspec.Spec{Policy: appspec.Policy{Name: "web", Replicas: 1}})
+	mine := h.addInstance(appspec.Spec{Name: "web", Replicas: 1})
 	for _, tc := range []struct {
 		args string
 		exit int

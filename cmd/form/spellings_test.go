@@ -88,9 +88,7 @@ func TestGroupedHelpHasEachFlagOnce(t *testing.T) {
 
 func TestStopTakesSeveralInstances(t *testing.T) {
 	h := newHome(t)
-	web, db := h.addInstance(appspec.Spec{
-		Policy: appspec.Policy{Name: "web", Replicas: 1},
-	}), h.addInstance(appspec.Spec{Policy: appspec.Policy{Name: "db", Replicas: 1}})
+	web, db := h.addInstance(appspec.Spec{Name: "web", Replicas: 1}), h.addInstance(appspec.Spec{Name: "db", Replicas: 1})
 	if code, _, talk := h.form("stop", "web", "typo"); code != api.ExitNotFound || h.spec(web).Phase == appspec.PhaseStopped {
 		t.Fatalf("with an unknown name: exit %d, and web is %s: %s", code, h.spec(web).Phase, talk)
 	}
@@ -104,7 +102,7 @@ func TestStopTakesSeveralInstances(t *testing.T) {
 
 func TestEnvSetsAndRemovesVariables(t *testing.T) {
 	h := newHome(t)
-	web := h.addInstance(appspec.Spec{Policy: appspec.Policy{Name: "web", Replicas: 1}})
+	web := h.addInstance(appspec.Spec{Name: "web", Replicas: 1})
 	for _, line := range []string{"env set web A=1,2 B=3", "env unset web B"} {
 		if code, _, talk := h.form(strings.Fields(line)...); code != api.ExitOK {
 			t.Fatalf("form %s exits %d: %s", line, code, talk)
@@ -117,7 +115,7 @@ func TestEnvSetsAndRemovesVariables(t *testing.T) {
 
 func TestUpdateEmptiesDisksOnlyWhenAsked(t *testing.T) {
 	h := newHome(t)
-	web := h.addInstance(appspec.Spec{Policy: appspec.Policy{Name: "web", Replicas: 1}})
+	web := h.addInstance(appspec.Spec{Name: "web", Replicas: 1})
 	for line, recreates := range map[string]bool{
 		"update web": false, "update web --wait": false, "update web --recreate --env A=1": false, "update web --recreate": true, "manage update web": false,
 	} {
@@ -138,7 +136,7 @@ func listCommandWords(parent *cobra.Command) (words []string) {
 
 func TestFirstGuessesWork(t *testing.T) {
 	h := newHome(t)
-	h.addInstance(appspec.Spec{Policy: appspec.Policy{Name: "web", Replicas: 1}, Env: map[string]string{"MODE": "a b"}})
+	h.addInstance(appspec.Spec{Name: "web", Replicas: 1, Env: map[string]string{"MODE": "a b"}})
 	h.addNode(testKey(2), "beta", nil)
 	h.wantOutput("nodes", "beta")
 	h.wantOutput("inspect web", "variables: 'MODE=a b'")
@@ -154,7 +152,7 @@ func TestListingsWithoutAnInstanceShowAll(t *testing.T) {
 	h := newHome(t)
 	h.wantMessage("secrets list", api.ExitOK, "you have no instances")
 	for _, name := range []string{"db", "web"} {
-		h.addInstance(appspec.Spec{Policy: appspec.Policy{Name: name, Replicas: 1}})
+		h.addInstance(appspec.Spec{Name: name, Replicas: 1})
 		h.formWithStdin("x", "secret", "set", name, "KEY_OF_"+name)
 	}
 	h.wantOutput("secrets list", "KEY_OF_db", "KEY_OF_web")

@@ -53,7 +53,7 @@ func TestAMissingInstanceIsTheFoldersApp(t *testing.T) {
 	h := newHome(t)
 	t.Setenv("TERM", "xterm")
 	t.Chdir(t.TempDir())
-	id := h.addInstance(appspec.Spec{Policy: appspec.Policy{Name: "web", Replicas: 1}})
+	id := h.addInstance(appspec.Spec{Name: "web", Replicas: 1})
 	expect := func(line string, want int, says string) {
 		t.Helper()
 		if code, screen := h.formAtTerminal("", strings.Fields(line)...); code != want || !strings.Contains(screen, says) {

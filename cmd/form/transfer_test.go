@@ -43,7 +43,7 @@ func TestPackGoesToANodeThatAcceptsTheOwner(t *testing.T) {
 		a, c, talk := h.app()
 		ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 		defer cancel()
-		err := packs.PushFor(a.observed(ctx), c, id, appspec.Spec{Policy: appspec.Policy{Replicas: 1}})
+		err := packs.PushFor(a.observed(ctx), c, id, appspec.Spec{Replicas: 1})
 		return talk.String(), err
 	}
 

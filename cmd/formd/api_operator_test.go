@@ -35,10 +35,7 @@ func TestOwnerLeavesAndComesBack(t *testing.T) {
 	if err := c.to(home).FetchPack(ctx, pack.String(), api.FetchRequest{From: []string{c.node.ID().String()}}, nil); err != nil {
 		t.Fatal(err)
 	}
-	id, raws, err := au.Create(appspec.Spec{
-		Policy:   appspec.Policy{Name: "web", Replicas: 1},
-		Settings: appspec.Settings{Pack: pack.String(), VCPU: 1, MemoryBytes: 256 << 20, DiskBytes: 1 << 30},
-	})
+	id, raws, err := au.Create(appspec.Spec{Name: "web", Replicas: 1, Pack: pack.String(), VCPU: 1, MemoryBytes: 256 << 20, DiskBytes: 1 << 30})
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -31,7 +31,7 @@ func (r *dataRig) shipService(name string, replicas int, needs ...string) api.In
 	r.t.Helper()
 	pack := r.packWith(map[string]string{"db": "/data"}[name])
 	env := verbs.Edits{Set: map[string]string{appinfo.ProjectVariable: "blog", appinfo.ServiceVariable: name}}
-	shipped, err := ship.Run(r.ctx, r.c, ship.Request{Pack: pack, Name: "blog-" + name, Settings: ship.Settings{Replicas: replicas, Env: env, Needs: needs}})
+	shipped, err := ship.Run(r.ctx, r.c, ship.Request{Pack: pack, Name: "blog-" + name, Replicas: replicas, Env: env, Needs: needs})
 	r.must(err)
 	r.must(await.Ready(r.ctx, r.c, shipped.ID, await.Release{Pack: pack.String()}))
 	return r.instance("blog-" + name)

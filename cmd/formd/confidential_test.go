@@ -64,12 +64,10 @@ func TestAConfidentialReplicaIsTakenOverWhileItsOwnerIsAway(t *testing.T) {
 	must(nodes[hosts[0]].FetchPack(ctx, pack.String(), api.FetchRequest{}, nil))
 	slices.SortFunc(hosts, stmt.Key.Compare)
 	id, raws, err := nodetest.NewAuthor(t, c.owner, network).Create(appspec.Spec{
-		Policy: appspec.Policy{
-			Name: "db", Replicas: 1, Operators: hosts, Voters: hosts, Replicate: appspec.ReplicateSync,
-			Grant: custody.NewGrant(time.Now().Unix(), true),
-		},
-		Settings: appspec.Settings{Pack: pack.String()},
-		Labels:   map[string]string{nodelabel.Confidential: nodelabel.ConfidentialRun},
+		Name: "db", Replicas: 1, Operators: hosts, Voters: hosts, Replicate: appspec.ReplicateSync,
+		Grant:  custody.NewGrant(time.Now().Unix(), true),
+		Pack:   pack.String(),
+		Labels: map[string]string{nodelabel.Confidential: nodelabel.ConfidentialRun},
 	})
 	must(err)
 	_, err = nodes[hosts[0]].Submit(ctx, raws)

@@ -47,7 +47,7 @@ func newCopiesRig(t *testing.T, args ...string) *copiesRig {
 	r.pack = r.packWith("/data")
 	r.use(r.procs[0])
 	shipped, err := ship.Run(ctx, r.c, ship.Request{
-		Pack: r.pack, Name: "db", Settings: ship.Settings{Replicate: syncCopies},
+		Pack: r.pack, Name: "db", Replicate: syncCopies,
 		Secrets: []edit.Secret{{Name: "PASSWORD", Value: []byte("x")}},
 	})
 	r.must(err)
@@ -74,8 +74,8 @@ func (r *copiesRig) runInVM(args ...string) string {
 	r.t.Helper()
 	var out, complaint bytes.Buffer
 	exit, err := guests.RunCommand(r.ctx, r.c, r.instance("db"), verbs.Ref{Name: "db", Slot: -1}, guests.Command{
-		ExecRequest: guestwire.ExecRequest{Argv: args},
-		IO:          guestwire.ExecIO{Stdin: strings.NewReader(""), Stdout: &out, Stderr: &complaint},
+		Argv: args,
+		IO:   guestwire.ExecIO{Stdin: strings.NewReader(""), Stdout: &out, Stderr: &complaint},
 	})
 	if err != nil || exit != 0 {
 		r.t.Fatalf("%q exits with %d: %v %s", args, exit, err, &complaint)

@@ -37,9 +37,9 @@ func TestShipKillReturn(t *testing.T) {
 	}
 	author := nodetest.NewAuthor(t, c.owner, c.net)
 	id, raws, err := author.Create(appspec.Spec{
-		Policy:   appspec.Policy{Name: "web", Replicas: 2},
-		Settings: appspec.Settings{Pack: packID.String(), VCPU: 1, MemoryBytes: 256 << 20, DiskBytes: 1 << 30},
-		Orders:   appspec.Orders{Phase: appspec.PhaseRunning},
+		Name: "web", Replicas: 2,
+		Pack: packID.String(), VCPU: 1, MemoryBytes: 256 << 20, DiskBytes: 1 << 30,
+		Phase: appspec.PhaseRunning,
 	})
 	if err != nil {
 		t.Fatal(err)

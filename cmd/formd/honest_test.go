@@ -51,8 +51,8 @@ func newHonest(t *testing.T, procs []*proc, network stmt.NetworkID) *honest {
 	}
 	a := nodetest.NewAuthor(t, h.owner, h.net)
 	id, raws, err := a.Create(appspec.Spec{
-		Policy:   appspec.Policy{Name: "honest", Replicas: h.replicas, Operators: operators},
-		Settings: appspec.Settings{Pack: pack, VCPU: 1, MemoryBytes: 256 << 20, DiskBytes: 1 << 30},
+		Name: "honest", Replicas: h.replicas, Operators: operators,
+		Pack: pack, VCPU: 1, MemoryBytes: 256 << 20, DiskBytes: 1 << 30,
 	})
 	if err != nil {
 		t.Fatal(err)
@@ -150,7 +150,7 @@ func (h *honest) createAndDelete() (id string, said [][]byte) {
 	h.t.Helper()
 	p := h.procs[0]
 	work := func(a *crdt.Author) (raws [][]byte, err error) {
-		id, raws, err = a.Create(appspec.Spec{Policy: appspec.Policy{Name: "deleted", Replicas: 0}})
+		id, raws, err = a.Create(appspec.Spec{Name: "deleted", Replicas: 0})
 		return raws, err
 	}
 	h.spread(h.signAt(p, work), p, func(c *api.Client) error {

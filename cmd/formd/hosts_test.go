@@ -126,7 +126,7 @@ func TestStrangersGetNoSlotCopySecretOrLayer(t *testing.T) {
 	_, err := admin.Vouch(r.ctx, owner.c, admin.VouchRequest{Node: hosts[1].key.String()})
 	r.must(err)
 	ship := func(pack cid.Cid, on verbs.Hosts) {
-		done, err := ship.Run(r.ctx, owner.c, ship.Request{Pack: pack, Name: "db", Secrets: []edit.Secret{password}, Settings: ship.Settings{On: on, Replicate: withCopies}})
+		done, err := ship.Run(r.ctx, owner.c, ship.Request{Pack: pack, Name: "db", Secrets: []edit.Secret{password}, On: on, Replicate: withCopies})
 		r.must(err)
 		r.must(await.Ready(r.ctx, owner.c, done.ID, await.Release{Pack: done.Plan.Pack.String()}))
 	}
@@ -147,8 +147,8 @@ func TestStrangersGetNoSlotCopySecretOrLayer(t *testing.T) {
 	author, err := thief.c.LoadAuthor(r.ctx)
 	r.must(err)
 	_, raws, err := author.Create(appspec.Spec{
-		Policy:   appspec.Policy{Name: "stolen", Replicas: 2, Operators: []stmt.Key{hosts[0].key, strangers[0].key}},
-		Settings: appspec.Settings{Pack: second.String()},
+		Name: "stolen", Replicas: 2, Operators: []stmt.Key{hosts[0].key, strangers[0].key},
+		Pack: second.String(),
 	})
 	r.must(err)
 	_, err = thief.c.API().Submit(r.ctx, raws)
@@ -294,7 +294,7 @@ func TestRefuseEndsOneReplicaAndItsSiteAndLeavesTheData(t *testing.T) {
 	r.procs[0].waitForNodes(time.Minute, 3)
 	r.exposePack()
 	r.shipWithRows(ship.Settings{On: hostsOf(host)}, password)
-	_, err := ship.Run(r.ctx, r.c, ship.Request{Pack: r.pack, Name: "blog", Settings: ship.Settings{On: hostsOf(host)}})
+	_, err := ship.Run(r.ctx, r.c, ship.Request{Pack: r.pack, Name: "blog", On: hostsOf(host)})
 	r.must(err)
 	waitForSite := func(name string, status int) {
 		t.Helper()
@@ -366,7 +366,7 @@ func TestALimitedKeyShipsTheSameFilesAndCannotWidenTheHosts(t *testing.T) {
 	job.cfg.ActsFor = stmt.KeyOf(r.key)
 	job.dial()
 
-	request := ship.Request{Pack: job.pack, Name: "db", Settings: ship.Settings{Env: verbs.Edits{Set: map[string]string{"A": "1"}}}}
+	request := ship.Request{Pack: job.pack, Name: "db", Env: verbs.Edits{Set: map[string]string{"A": "1"}}}
 	shipped, err := ship.Run(r.ctx, job.c, request)
 	r.must(err)
 	if job.pack == r.pack || shipped.Plan.Pack != r.pack || r.variablesOf("db")["A"] != "1" {
@@ -458,7 +458,7 @@ func TestCheckpointsAndBackupsStayWithinAnOwnersShare(t *testing.T) {
 func TestADrainNamesTheReplicasThatHaveNoOtherHost(t *testing.T) {
 	r := newDataRig(t)
 	r.pack = r.packWith("")
-	done, err := ship.Run(r.ctx, r.c, ship.Request{Pack: r.pack, Name: "web", Settings: ship.Settings{On: hostsOf(r.procs[0]), Replicas: 1}})
+	done, err := ship.Run(r.ctx, r.c, ship.Request{Pack: r.pack, Name: "web", On: hostsOf(r.procs[0]), Replicas: 1})
 	r.must(err)
 	r.must(await.Ready(r.ctx, r.c, done.ID, await.Release{Pack: r.pack.String()}))
 	if _, err := admin.Drain(r.ctx, r.c, true, true); err == nil || !strings.Contains(err.Error(), "no other host is named: web/0") {

@@ -26,7 +26,7 @@ func (r *domainRig) bring(host string, f certtest.Files) sites.Addition {
 		r.t.Fatal(err)
 	}
 	r.authority.Roots.AppendCertsFromPEM(f.Root)
-	return sites.Addition{Rule: domain.Rule{Host: host}, Certificate: cert, IsNamed: func(string) bool { return false }}
+	return sites.Addition{Host: host, Certificate: cert, IsNamed: func(string) bool { return false }}
 }
 
 func (r *domainRig) isServedWith(url, instance string, a sites.Addition) bool {
@@ -43,7 +43,7 @@ func TestAWildcardIsServedWithItsOwnersCertificate(t *testing.T) {
 	r := newDomainRig(t, time.Hour)
 	o := r.newOwner(nodetest.NewKey(t), true)
 	id, _ := shipSite(o, "web", false)
-	wantSaid(t, fmt.Sprint(addSite(o, sites.Addition{Rule: domain.Rule{Host: wildcard}})), "cannot get a certificate")
+	wantSaid(t, fmt.Sprint(addSite(o, sites.Addition{Host: wildcard})), "cannot get a certificate")
 
 	first := r.bring(wildcard, certtest.Issue(nil, time.Now().AddDate(0, 0, 3), wildcard))
 	first.HSTS = true
@@ -74,7 +74,7 @@ func TestAWildcardIsServedWithItsOwnersCertificate(t *testing.T) {
 
 	_, err = sites.Remove(o.ctx, o.c, wildcard, "")
 	o.must(err)
-	wantSaid(t, fmt.Sprint(addSite(o, sites.Addition{Rule: domain.Rule{Host: wildcard}})), "cannot get a certificate")
+	wantSaid(t, fmt.Sprint(addSite(o, sites.Addition{Host: wildcard})), "cannot get a certificate")
 }
 
 func TestAStrangersIngressGetsAKeyOnlyByName(t *testing.T) {

@@ -82,7 +82,7 @@ func shipSite(o *dataRig, name string, isPublic bool, rules ...domain.Rule) (id,
 		}
 		return err
 	}))
-	shipped, err := ship.Run(o.ctx, o.c, ship.Request{Pack: o.pack, Name: name, Settings: ship.Settings{Replicas: 1}, Domains: owndomain.Edit{Ensure: rules}})
+	shipped, err := ship.Run(o.ctx, o.c, ship.Request{Pack: o.pack, Name: name, Replicas: 1, Domains: owndomain.Edit{Ensure: rules}})
 	o.must(err)
 	o.must(await.Ready(o.ctx, o.c, shipped.ID, await.Release{Pack: o.pack.String()}))
 	return shipped.ID, announceSite(o, shipped.ID)

@@ -56,9 +56,9 @@ func shipExposed(t *testing.T, c *client, p *proc, replicas int, expose ...strin
 	}
 	author := nodetest.NewAuthor(t, c.owner, c.net)
 	id, raws, err := author.Create(appspec.Spec{
-		Policy:   appspec.Policy{Name: "web", Replicas: replicas},
-		Settings: appspec.Settings{Pack: pack.String(), VCPU: 1, MemoryBytes: 256 << 20, DiskBytes: 1 << 30, Expose: expose},
-		Orders:   appspec.Orders{Phase: appspec.PhaseRunning},
+		Name: "web", Replicas: replicas,
+		Pack: pack.String(), VCPU: 1, MemoryBytes: 256 << 20, DiskBytes: 1 << 30, Expose: expose,
+		Phase: appspec.PhaseRunning,
 	})
 	if err != nil {
 		t.Fatal(err)

@@ -192,8 +192,8 @@ func TestTheSocketAdmitsItsOwner(t *testing.T) {
 	}
 	author := nodetest.NewAuthor(t, c.owner, c.net)
 	id, raws, err := author.Create(appspec.Spec{
-		Policy:   appspec.Policy{Name: "web", Replicas: 1},
-		Settings: appspec.Settings{Pack: c.pack("").String(), VCPU: 1, MemoryBytes: 256 << 20, DiskBytes: 1 << 30},
+		Name: "web", Replicas: 1,
+		Pack: c.pack("").String(), VCPU: 1, MemoryBytes: 256 << 20, DiskBytes: 1 << 30,
 	})
 	if err != nil {
 		t.Fatal(err)

@@ -20,7 +20,7 @@ func TestLogsGoOnAcrossReleasesAndMoves(t *testing.T) {
 	all := verbs.Ref{Slot: -1}
 	ship := func(version string) {
 		pack := r.packWith("", version)
-		shipped, err := ship.Run(r.ctx, r.c, ship.Request{Pack: pack, Name: "site", Settings: ship.Settings{Replicas: 1}})
+		shipped, err := ship.Run(r.ctx, r.c, ship.Request{Pack: pack, Name: "site", Replicas: 1})
 		r.must(err)
 		r.must(await.Ready(r.ctx, r.c, shipped.ID, await.Release{Pack: pack.String()}))
 	}

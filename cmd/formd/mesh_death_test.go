@@ -142,9 +142,9 @@ func TestNamesForgetDeadReplicas(t *testing.T) {
 		}
 	}
 	id, raws, err := author.Create(appspec.Spec{
-		Policy:   appspec.Policy{Name: "web", Replicas: 3},
-		Settings: appspec.Settings{Pack: pack, VCPU: 1, MemoryBytes: 256 << 20, DiskBytes: 1 << 30},
-		Orders:   appspec.Orders{Phase: appspec.PhaseRunning},
+		Name: "web", Replicas: 3,
+		Pack: pack, VCPU: 1, MemoryBytes: 256 << 20, DiskBytes: 1 << 30,
+		Phase: appspec.PhaseRunning,
 	})
 	submit(raws, err)
 	name := "web." + names.Label(author.Owner()) + "." + names.Zone

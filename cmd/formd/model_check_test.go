@@ -280,7 +280,7 @@ func (s *swarm) describe(ctx context.Context, at *node, i api.Instance, guests [
 	f.set("is private", i.Spec.Private)
 	f.set("network", strings.Join(lists.Filter(i.Spec.Networks, func(name string) bool { return strings.HasPrefix(name, addedNetwork) }), ","))
 	if project := i.Spec.Env[appinfo.ProjectVariable]; project != "" && slices.Contains(reach.NetworksOf(&appspec.Spec{
-		Policy: appspec.Policy{Networks: i.Spec.Networks},
+		Networks: i.Spec.Networks,
 	}), reach.DefaultNetwork) {
 		return fmt.Errorf("every plain instance reaches the project %s", project)
 	}

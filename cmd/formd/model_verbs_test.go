@@ -148,10 +148,10 @@ func (f *form) removeFence() error {
 }
 
 func (f *form) makePrivate() error {
-	return f.updateSettings(ship.Settings{Reach: ship.Reach{Private: new(true)}})
+	return f.updateSettings(ship.Settings{Private: new(true)})
 }
 func (f *form) openAgain() error {
-	return f.updateSettings(ship.Settings{Reach: ship.Reach{Private: new(false)}})
+	return f.updateSettings(ship.Settings{Private: new(false)})
 }
 
 func (f *form) joinNetwork() error {
@@ -159,7 +159,7 @@ func (f *form) joinNetwork() error {
 	if isProject(f.app) {
 		networks = append(networks, "project")
 	}
-	return f.updateSettings(ship.Settings{Reach: ship.Reach{Networks: networks}})
+	return f.updateSettings(ship.Settings{Networks: networks})
 }
 
 func (f *form) expireAndRenew() (err error) {
@@ -294,7 +294,7 @@ func (f *form) findVM() (api.Instance, error) {
 }
 
 func (f *form) addDomain() error {
-	_, err := sites.Add(f.ctx, f.client, f.instance, sites.Addition{Rule: domain.Rule{Host: addedDomain(f.app), Port: 80}})
+	_, err := sites.Add(f.ctx, f.client, f.instance, sites.Addition{Host: addedDomain(f.app), Port: 80})
 	return err
 }
 
@@ -302,7 +302,7 @@ func (f *form) addDomain() error {
 var certificateEpoch = time.Date(2090, 1, 1, 0, 0, 0, 0, time.UTC)
 
 func (f *form) bringCertificate() (err error) {
-	a := sites.Addition{Rule: domain.Rule{Host: addedDomain(f.app)}, IsNamed: func(string) bool { return false }, Ingresses: []stmt.Key{f.instance.Replicas[0].Node}}
+	a := sites.Addition{Host: addedDomain(f.app), IsNamed: func(string) bool { return false }, Ingresses: []stmt.Key{f.instance.Replicas[0].Node}}
 	files := certtest.Issue(nil, certificateEpoch.Add(time.Duration(f.n)*time.Second), a.Host)
 	if a.Certificate, err = sitecert.Parse(a.Host, certificateEpoch, files.Leaf, files.Key); err == nil {
 		_, err = sites.Add(f.ctx, f.client, f.instance, a)

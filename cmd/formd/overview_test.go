@@ -72,10 +72,10 @@ func newOverviewRig(t *testing.T) *overviewRig {
 	for _, app := range []ship.Request{
 		{Name: "web", Pack: stateless, Secrets: secrets},
 		{Name: "api", Pack: stateless},
-		{Name: "db", Pack: withData, Settings: ship.Settings{Replicate: syncCopies}},
-		{Name: "pair", Pack: withData, Settings: ship.Settings{Replicate: syncCopies, On: verbs.Hosts{victim, other}}},
+		{Name: "db", Pack: withData, Replicate: syncCopies},
+		{Name: "pair", Pack: withData, Replicate: syncCopies, On: verbs.Hosts{victim, other}},
 		{Name: "files", Pack: withData},
-		{Name: "pinned", Pack: stateless, Secrets: secrets, Settings: ship.Settings{On: verbs.Hosts{victim}}},
+		{Name: "pinned", Pack: stateless, Secrets: secrets, On: verbs.Hosts{victim}},
 	} {
 		app.Settings.Replicas = 1
 		_, err := ship.Run(ctx, r.c, app)
@@ -261,7 +261,7 @@ func TestHistoryOfANodeThatWasDown(t *testing.T) {
 	r.cfg = verbs.Config{Store: &verbs.Store{Dir: t.TempDir()}, Key: func() (ed25519.PrivateKey, error) { return r.key, nil }}
 	r.use(r.victim)
 	r.setDraining(true, procs[0], procs[2])
-	_, err := ship.Run(r.ctx, r.c, ship.Request{Name: "web", Pack: r.packWith(""), Settings: ship.Settings{Replicas: 1}})
+	_, err := ship.Run(r.ctx, r.c, ship.Request{Name: "web", Pack: r.packWith(""), Replicas: 1})
 	r.must(err)
 	r.await("web to run", func(s overview.Swarm) bool { return runsOn(s, "web") == r.victim.key })
 	r.setDraining(false, procs[0], procs[2])

@@ -29,9 +29,9 @@ func TestStatusAfterAPowerCut(t *testing.T) {
 	}
 	author := nodetest.NewAuthor(t, c.owner, c.net)
 	id, raws, err := author.Create(appspec.Spec{
-		Policy:   appspec.Policy{Name: "web", Replicas: 1, Operators: []stmt.Key{host.key}},
-		Settings: appspec.Settings{Pack: pack.String(), VCPU: 1, MemoryBytes: 256 << 20, DiskBytes: 1 << 30},
-		Orders:   appspec.Orders{Phase: appspec.PhaseRunning},
+		Name: "web", Replicas: 1, Operators: []stmt.Key{host.key},
+		Pack: pack.String(), VCPU: 1, MemoryBytes: 256 << 20, DiskBytes: 1 << 30,
+		Phase: appspec.PhaseRunning,
 	})
 	if err != nil {
 		t.Fatal(err)

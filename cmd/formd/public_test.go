@@ -110,11 +110,7 @@ func TestANewcomerOffersAMachine(t *testing.T) {
 
 	var refused [][]byte
 	for refused == nil {
-		_, raws, err := author.Create(appspec.Spec{
-			Policy: appspec.Policy{Name: "big"},
-			Env:    map[string]string{"A": strings.Repeat("a", 4000)},
-			Orders: appspec.Orders{Phase: appspec.PhaseStopped},
-		})
+		_, raws, err := author.Create(appspec.Spec{Name: "big", Env: map[string]string{"A": strings.Repeat("a", 4000)}, Phase: appspec.PhaseStopped})
 		if err != nil {
 			t.Fatal(err)
 		}

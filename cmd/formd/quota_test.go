@@ -91,7 +91,7 @@ func TestTheQuotaCountsVolumesAtTheSizeThatTheyKeep(t *testing.T) {
 	}
 	r.remove("copy")
 
-	done := r.shipSizes(ship.Request{Name: "small", Settings: ship.Settings{Replicate: syncCopies}}, 1, 1)
+	done := r.shipSizes(ship.Request{Name: "small", Replicate: syncCopies}, 1, 1)
 	if !slices.ContainsFunc(done.Plan.Notices, func(e progress.Event) bool { return strings.Contains(e.Text, "small will have no standby") }) {
 		t.Errorf("a ship without room for a copy says %+v", done.Plan.Notices)
 	}

@@ -20,7 +20,7 @@ import (
 func TestCheckpointsAndBackupsOfSeveralReplicasHaveTheDataOnTheirDisks(t *testing.T) {
 	r := newDataRig(t)
 	r.pack = r.packWith("")
-	shipped, err := ship.Run(r.ctx, r.c, ship.Request{Pack: r.pack, Name: "db", Settings: ship.Settings{Replicas: 2}})
+	shipped, err := ship.Run(r.ctx, r.c, ship.Request{Pack: r.pack, Name: "db", Replicas: 2})
 	r.must(err)
 	r.must(await.Ready(r.ctx, r.c, shipped.ID, await.Release{Pack: r.pack.String(), All: true}))
 	r.edit("db", "saved")

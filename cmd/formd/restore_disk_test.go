@@ -197,7 +197,7 @@ func TestCopiesOfAnInstanceWithoutVolumes(t *testing.T) {
 		r.pack = (&client{t: t, owner: r.key, store: s}).pack("data")
 		return nil
 	}))
-	shipped, err := ship.Run(r.ctx, r.c, ship.Request{Pack: r.pack, Name: "db", Settings: ship.Settings{Replicas: 1}})
+	shipped, err := ship.Run(r.ctx, r.c, ship.Request{Pack: r.pack, Name: "db", Replicas: 1})
 	r.must(err)
 	r.must(await.Ready(r.ctx, r.c, shipped.ID, await.Release{Pack: r.pack.String()}))
 	r.edit("db", "saved")
@@ -232,7 +232,7 @@ func TestAReleaseWithoutTheVolumeIsNoSilentWayBack(t *testing.T) {
 	r := newDataRig(t)
 	withVolume := r.pack
 	r.pack = r.packWith("")
-	shipped, err := ship.Run(r.ctx, r.c, ship.Request{Pack: r.pack, Name: "db", Settings: ship.Settings{Replicas: 1}})
+	shipped, err := ship.Run(r.ctx, r.c, ship.Request{Pack: r.pack, Name: "db", Replicas: 1})
 	r.must(err)
 	r.must(await.Ready(r.ctx, r.c, shipped.ID, await.Release{Pack: r.pack.String()}))
 	r.pack = withVolume

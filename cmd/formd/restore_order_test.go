@@ -280,7 +280,7 @@ func TestAnUploadFollowsATakeover(t *testing.T) {
 
 // replaceHost makes the first node the host of db, and gives it the pack, but no secrets.
 func (r *dataRig) replaceHost() {
-	_, err := ship.Run(r.ctx, r.c, ship.Request{Pack: r.pack, Name: "other", Settings: ship.Settings{On: hostsOf(r.procs[0])}})
+	_, err := ship.Run(r.ctx, r.c, ship.Request{Pack: r.pack, Name: "other", On: hostsOf(r.procs[0])})
 	r.must(err)
 	r.must(edit.Spec(r.ctx, r.c, r.instance("db"), func(s *appspec.Spec) { s.Operators = []stmt.Key{r.procs[0].key} }))
 }

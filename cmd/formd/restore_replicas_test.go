@@ -29,8 +29,8 @@ func (r *dataRig) runOnVolumes(slot int, verb, arg string) string {
 	r.t.Helper()
 	var out bytes.Buffer
 	exit, err := guests.RunCommand(r.ctx, r.c, r.instance("db"), verbs.Ref{Name: "db", Slot: slot}, guests.Command{
-		ExecRequest: guestwire.ExecRequest{Argv: []string{vmhost.FakeDiskCommand, verb, "volumes", "0", arg}},
-		IO:          guestwire.ExecIO{Stdin: strings.NewReader(""), Stdout: &out, Stderr: &out},
+		Argv: []string{vmhost.FakeDiskCommand, verb, "volumes", "0", arg},
+		IO:   guestwire.ExecIO{Stdin: strings.NewReader(""), Stdout: &out, Stderr: &out},
 	})
 	if err != nil || exit != 0 {
 		r.t.Fatalf("%s on db/%d exits with %d: %v %s", verb, slot, exit, err, &out)

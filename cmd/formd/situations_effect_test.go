@@ -147,7 +147,7 @@ func (s *situation) sleepingAppGetsReleases() {
 			return errors.Join(err, await.Change(f.ctx, f.client, f.instance, false))
 		}
 	}
-	s.must(s.shipAndFinish("one", ship.Request{Settings: ship.Settings{Sleep: new(idle.Seconds(10)), Replicate: run.Replication{Mode: appspec.ReplicateOff}}}))
+	s.must(s.shipAndFinish("one", ship.Request{Sleep: new(idle.Seconds(10)), Replicate: run.Replication{Mode: appspec.ReplicateOff}}))
 	awaitSleep()
 	s.must(s.shipAndFinish("one", ship.Request{}))
 	s.requireFailure(s.shipAndFinish("false", ship.Request{}), api.ExitFailed, "the previous release serves")
@@ -197,7 +197,7 @@ func (s *situation) secretReachesProgram() {
 		}
 	}
 	countReady := func() int { return lists.Count(s.nodes, func(n *node) bool { return len(n.vms.Ready()) > 0 }) }
-	s.must(s.shipAndFinish("app", ship.Request{Settings: ship.Settings{Replicas: 2, Replicate: run.Replication{Mode: appspec.ReplicateOff}}}))
+	s.must(s.shipAndFinish("app", ship.Request{Replicas: 2, Replicate: run.Replication{Mode: appspec.ReplicateOff}}))
 	var wasDown atomic.Bool
 	go func() {
 		for range time.Tick(200 * time.Millisecond) {

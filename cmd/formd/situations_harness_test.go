@@ -63,7 +63,7 @@ func (s *situation) run(verb func(*form) error) (err error) {
 	defer p.kill()
 	ctx, cancel := context.WithTimeout(p.alive, patience)
 	defer cancel()
-	f := &form{command: command{kit: laptop, app: s.app, n: s.commands}, swarm: s.swarm}
+	f := &form{kit: laptop, app: s.app, n: s.commands, swarm: s.swarm}
 	f.ctx = progress.WithObserver(ctx, func(e progress.Event) { s.said += e.Text + "\n" })
 	cfg := s.configOf(laptop, s.nodes[0], p)
 	cfg.Route.KnownDir = filepath.Join(s.dir, laptop, "nodes")

@@ -95,7 +95,7 @@ func (s *situation) firstHostsMeetDeletion() {
 		s.require(client.ExitCode(err) == api.ExitUsage && strings.Contains(err.Error(), "cannot verify"), "want a refusal, got %v", err)
 	}
 	s.must(s.run(func(f *form) error {
-		return f.shipProgram("app", ship.Request{Settings: ship.Settings{On: []string{holder.cfg.Name}}})
+		return f.shipProgram("app", ship.Request{On: []string{holder.cfg.Name}})
 	}))
 	s.awaitOnlyHost(holder)
 }

@@ -53,8 +53,8 @@ func newKeyring(t *testing.T) *keyring {
 		k.submit(k.author.SetDevice(crdt.Device{Key: k.signer(name), Name: name, MeshKey: mesh}))
 	}
 	id, raws, err := k.author.Create(appspec.Spec{
-		Policy:   appspec.Policy{Name: "web", Replicas: 1, Delegates: []stmt.Key{k.signer("delegate")}},
-		Settings: appspec.Settings{Pack: pack, VCPU: 1, MemoryBytes: 256 << 20, DiskBytes: 1 << 30},
+		Name: "web", Replicas: 1, Delegates: []stmt.Key{k.signer("delegate")},
+		Pack: pack, VCPU: 1, MemoryBytes: 256 << 20, DiskBytes: 1 << 30,
 	})
 	k.submit(raws, err)
 	k.id = id

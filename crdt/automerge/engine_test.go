@@ -216,7 +216,7 @@ func TestStatesAgree(t *testing.T) {
 	}
 	var ids []string
 	for i := range 3 {
-		id, raws, err := author().Create(appspec.Spec{Policy: appspec.Policy{Name: fmt.Sprintf("app-%d", i)}, Env: map[string]string{"A": "1", "B": "2"}})
+		id, raws, err := author().Create(appspec.Spec{Name: fmt.Sprintf("app-%d", i), Env: map[string]string{"A": "1", "B": "2"}})
 		apply(raws, err)
 		ids = append(ids, id)
 	}

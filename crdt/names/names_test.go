@@ -45,7 +45,7 @@ func owner(n byte) stmt.Key { return stmt.Key{'o', n} }
 func node(n byte) stmt.Key  { return stmt.Key{'n', n} }
 
 func spec(id, name string, o stmt.Key, replicas int, expose ...string) appspec.Spec {
-	return appspec.Spec{ID: id, Owner: o, Policy: appspec.Policy{Name: name, Replicas: replicas}, Settings: appspec.Settings{Expose: expose}}
+	return appspec.Spec{ID: id, Owner: o, Name: name, Replicas: replicas, Expose: expose}
 }
 
 // claim adds a ready claim of node n.

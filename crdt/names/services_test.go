@@ -18,11 +18,11 @@ func TestNamesOfServices(t *testing.T) {
 			t.Errorf("%s: got %s, want %s", instance, got, want)
 		}
 	}
-	shared := &appspec.Spec{Policy: appspec.Policy{Name: "shop-my-web"}, Env: env}
+	shared := &appspec.Spec{Name: "shop-my-web", Env: env}
 	if all := withServices([]*appspec.Spec{shared}); len(all) != 2 || all[1].Name != "shop-cron-job" {
 		t.Errorf("the further service has no name: %v", all)
 	}
-	if all := withServices([]*appspec.Spec{shared, {Policy: appspec.Policy{Name: "shop-cron-job"}}}); len(all) != 2 {
+	if all := withServices([]*appspec.Spec{shared, {Name: "shop-cron-job"}}); len(all) != 2 {
 		t.Errorf("a service took the name of an instance: %v", all)
 	}
 }

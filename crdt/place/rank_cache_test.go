@@ -66,9 +66,9 @@ func changed(t *rapid.T, before []Candidate) []Candidate {
 func compareOrders(t *rapid.T, f *Field, cands []Candidate) {
 	for range 8 {
 		spec := appspec.Spec{
-			ID:       rapid.SampledFrom([]string{"a", "b"}).Draw(t, "id"),
-			Settings: appspec.Settings{VCPU: rapid.IntRange(1, 4).Draw(t, "vcpu")},
-			Policy:   appspec.Policy{Region: rapid.SampledFrom([]string{"", "north"}).Draw(t, "wanted")},
+			ID:     rapid.SampledFrom([]string{"a", "b"}).Draw(t, "id"),
+			VCPU:   rapid.IntRange(1, 4).Draw(t, "vcpu"),
+			Region: rapid.SampledFrom([]string{"", "north"}).Draw(t, "wanted"),
 		}
 		if rapid.Bool().Draw(t, "restricted") {
 			spec.Operators = []stmt.Key{{200}, {1}}

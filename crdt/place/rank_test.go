@@ -27,11 +27,7 @@ func fleet(n int, memory func(i int) uint64) []Candidate {
 func gib(n uint64) func(int) uint64 { return func(int) uint64 { return n << 30 } }
 
 func spec(i, replicas int) appspec.Spec {
-	return appspec.Spec{
-		ID:       fmt.Sprintf("instance-%d", i),
-		Policy:   appspec.Policy{Replicas: replicas},
-		Settings: appspec.Settings{VCPU: 1, MemoryBytes: 1 << 28},
-	}
+	return appspec.Spec{ID: fmt.Sprintf("instance-%d", i), Replicas: replicas, VCPU: 1, MemoryBytes: 1 << 28}
 }
 
 func without(cands []Candidate, k stmt.Key) []Candidate {
@@ -153,19 +149,19 @@ func TestEligible(t *testing.T) {
 		with func(*Candidate)
 		want string
 	}{
-		{"plain", appspec.Spec{Settings: appspec.Settings{VCPU: 4, MemoryBytes: 8 << 30}}, nil, ""},
+		{"plain", appspec.Spec{VCPU: 4, MemoryBytes: 8 << 30}, nil, ""},
 		{"dead", appspec.Spec{}, func(c *Candidate) { c.Alive = false }, "not alive"},
 		{"draining", appspec.Spec{}, func(c *Candidate) { c.Draining = true }, "draining"},
 		{"critical key unknown", appspec.Spec{Critical: []string{"tpm"}}, nil, "the spec needs a newer version: tpm"},
-		{"operator listed", appspec.Spec{Policy: appspec.Policy{Operators: []stmt.Key{op}}}, nil, ""},
-		{"node listed", appspec.Spec{Policy: appspec.Policy{Operators: []stmt.Key{key(1)}}}, nil, ""},
-		{"operator not listed", appspec.Spec{Policy: appspec.Policy{Operators: []stmt.Key{key(2)}}}, nil, "not one of the instance's hosts"},
-		{"region", appspec.Spec{Policy: appspec.Policy{Region: "us"}}, nil, `region "eu", wanted "us"`},
+		{"operator listed", appspec.Spec{Operators: []stmt.Key{op}}, nil, ""},
+		{"node listed", appspec.Spec{Operators: []stmt.Key{key(1)}}, nil, ""},
+		{"operator not listed", appspec.Spec{Operators: []stmt.Key{key(2)}}, nil, "not one of the instance's hosts"},
+		{"region", appspec.Spec{Region: "us"}, nil, `region "eu", wanted "us"`},
 		{"label", appspec.Spec{Labels: map[string]string{"disk": "ssd"}}, nil, ""},
 		{"label differs", appspec.Spec{Labels: map[string]string{"disk": "hdd"}}, nil, "label disk=hdd missing"},
-		{"gpu", appspec.Spec{Settings: appspec.Settings{GPU: "a100:2"}}, nil, ""},
-		{"gpu count", appspec.Spec{Settings: appspec.Settings{GPU: "a100:3"}}, nil, `GPU "a100:2", wanted "a100:3"`},
-		{"memory", appspec.Spec{Settings: appspec.Settings{MemoryBytes: 9 << 30}}, nil, "too small: 8192 MiB of memory, needs 9216"},
+		{"gpu", appspec.Spec{GPU: "a100:2"}, nil, ""},
+		{"gpu count", appspec.Spec{GPU: "a100:3"}, nil, `GPU "a100:2", wanted "a100:3"`},
+		{"memory", appspec.Spec{MemoryBytes: 9 << 30}, nil, "too small: 8192 MiB of memory, needs 9216"},
 	} {
 		c := base
 		if tt.with != nil {

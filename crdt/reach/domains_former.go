@@ -30,7 +30,7 @@ func parseFormer(entry string) (r domain.Rule, from, release string, ok bool) {
 
 // lastingID is the ReleaseID without the orders and the policy, which a delegate can change while the release serves.
 func lastingID(s appspec.Spec) uint64 {
-	return (&appspec.Spec{Settings: appspec.Settings{Pack: s.Pack, Disk: s.Disk}, Env: s.Env}).ReleaseID()
+	return (&appspec.Spec{Pack: s.Pack, Disk: s.Disk, Env: s.Env}).ReleaseID()
 }
 
 func isFormer(entry string) bool { return strings.Contains(entry, formerOption) }
@@ -125,7 +125,7 @@ func AsServed(s Claims, spec appspec.Spec) appspec.Spec {
 	served.Domains = ServedDomains(s, spec)
 	if len(served.Domains) > 0 && len(CurrentDomains(spec.Domains)) == 0 && len(IngressPorts(&spec)) == 0 {
 		// The previous public ports stay closed, but the former domains need their web port.
-		served.Expose = []string{Port{Number: WebPort(&appspec.Spec{Settings: appspec.Settings{Expose: spec.Fallback.Expose}}), Proto: "tcp"}.String()}
+		served.Expose = []string{Port{Number: WebPort(&appspec.Spec{Expose: spec.Fallback.Expose}), Proto: "tcp"}.String()}
 	}
 	return served
 }

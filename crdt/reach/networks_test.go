@@ -37,9 +37,9 @@ func TestInstancesArePeersIfTheyShareANetwork(t *testing.T) {
 
 func TestAPrivateInstanceOpensNothing(t *testing.T) {
 	spec := &appspec.Spec{
-		Settings: appspec.Settings{Expose: []string{"80/tcp public", "80/tcp sticky", "53/udp public"}},
-		Domains:  []string{"a.test", "b.test port=9000"},
-		Policy:   appspec.Policy{Private: true},
+		Expose:  []string{"80/tcp public", "80/tcp sticky", "53/udp public"},
+		Domains: []string{"a.test", "b.test port=9000"},
+		Private: true,
 	}
 	if ports := IngressPorts(spec); len(ports) > 0 || DomainPort(spec, domain.Rule{Port: 9000}) != 0 || strings.Join(ShownPorts(spec), " ") != "80/tcp 53/udp" {
 		t.Errorf("an ingress reaches %v; shown: %v", ports, ShownPorts(spec))

@@ -52,10 +52,10 @@ func two() *world {
 	return &world{
 		specs: []appspec.Spec{{
 			ID: "app", Owner: a,
-			Policy: appspec.Policy{Name: "app", Replicas: 2},
-		}, {ID: "db", Owner: a, Policy: appspec.Policy{Name: "db", Replicas: 1}}, {
+			Name: "app", Replicas: 2,
+		}, {ID: "db", Owner: a, Name: "db", Replicas: 1}, {
 			ID: "web", Owner: b,
-			Policy: appspec.Policy{Name: "web", Replicas: 1},
+			Name: "web", Replicas: 1,
 		}},
 		claims:  []crdt.Claim{claim("app", a, 0, 1, 1), claim("app", a, 1, 2, 1), claim("db", a, 0, 1, 1), claim("web", b, 0, 1, 1)},
 		devices: map[stmt.Key][]crdt.Device{a: {device(1, 1)}, b: {device(2, 2)}},
@@ -128,10 +128,7 @@ func TestPeersAreMutual(t *testing.T) {
 			}
 			for i := range rapid.IntRange(0, 2).Draw(t, "instances") {
 				name := string(rune('a'+3*o+i)) + "pp"
-				w.specs = append(w.specs, appspec.Spec{
-					ID: name, Owner: owner,
-					Policy: appspec.Policy{Name: name, Replicas: rapid.IntRange(0, 2).Draw(t, "replicas")},
-				})
+				w.specs = append(w.specs, appspec.Spec{ID: name, Owner: owner, Name: name, Replicas: rapid.IntRange(0, 2).Draw(t, "replicas")})
 				for range rapid.IntRange(0, 4).Draw(t, "claims") {
 					c := claim(name, id('o', rapid.SampledFrom([]int{o, o, o, 2}).Draw(t, "owner")), rapid.IntRange(0, 2).Draw(t, "slot"),
 						rapid.IntRange(0, 4).Draw(t, "node"), rapid.IntRange(0, 2).Draw(t, "generation"))
@@ -199,7 +196,7 @@ func TestPeersAreBounded(t *testing.T) {
 	a := id('o', 1)
 	for i := range 300 {
 		name := fmt.Sprintf("x%03d", i)
-		w.specs = append(w.specs, appspec.Spec{ID: name, Owner: a, Policy: appspec.Policy{Name: name, Replicas: 4}})
+		w.specs = append(w.specs, appspec.Spec{ID: name, Owner: a, Name: name, Replicas: 4})
 		for slot := range 4 {
 			c := claim(name, a, slot, slot, 1)
 			c.MeshKey = text(stmt.Key{'h', byte(i), byte(i >> 8), byte(slot)})

@@ -23,9 +23,7 @@ func TestParsePort(t *testing.T) {
 }
 
 func TestPublicPorts(t *testing.T) {
-	spec := appspec.Spec{
-		Settings: appspec.Settings{Expose: []string{"22/tcp", "8080/tcp public", "nonsense", "8080/tcp public", "53/udp public", "53/tcp"}},
-	}
+	spec := appspec.Spec{Expose: []string{"22/tcp", "8080/tcp public", "nonsense", "8080/tcp public", "53/udp public", "53/tcp"}}
 	if got := fmt.Sprint(PublicPorts(&spec)); got != "[8080/tcp public 53/udp public]" {
 		t.Error(got)
 	}

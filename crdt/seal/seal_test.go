@@ -83,7 +83,7 @@ func TestTheLargestFits(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	id, _, err := a.Create(appspec.Spec{Policy: appspec.Policy{Name: "hello"}})
+	id, _, err := a.Create(appspec.Spec{Name: "hello"})
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -43,11 +43,7 @@ func TestStateStaysBoundedOverAHundredThousandSandboxes(t *testing.T) {
 		if n%250 == 0 {
 			a = w.author("olga", r.OwnerStatements(pub("olga")))
 		}
-		spec := appspec.Spec{
-			Policy:   appspec.Policy{Name: fmt.Sprint("box-", n), Replicas: 1},
-			Settings: appspec.Settings{Pack: testPack},
-			Labels:   map[string]string{crdt.TasksLabel: "1"},
-		}
+		spec := appspec.Spec{Name: fmt.Sprint("box-", n), Replicas: 1, Pack: testPack, Labels: map[string]string{crdt.TasksLabel: "1"}}
 		id, raws, err := a.Create(spec)
 		submit(raws, err)
 		spec.ID = id

@@ -88,7 +88,7 @@ func TestEquivocatingRegisters(t *testing.T) {
 func TestSpecEquivocationIsReported(t *testing.T) {
 	w := newWorld(t)
 	w.admit("olga", stmt.RoleOwner)
-	id, created, err := w.author("olga", nil).Create(appspec.Spec{Policy: appspec.Policy{Name: "hello"}})
+	id, created, err := w.author("olga", nil).Create(appspec.Spec{Name: "hello"})
 	if err != nil {
 		t.Fatal(err)
 	}

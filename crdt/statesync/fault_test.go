@@ -224,7 +224,7 @@ func TestFaultAtEveryWrite(t *testing.T) {
 	w := newWorld(t)
 	steps := [][][]byte{{w.admit("n1", stmt.RoleNode), w.admit("olga", stmt.RoleOwner)}}
 	a := w.author("olga", nil)
-	id, raws, err := a.Create(appspec.Spec{Policy: appspec.Policy{Name: "hello"}})
+	id, raws, err := a.Create(appspec.Spec{Name: "hello"})
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -100,7 +100,7 @@ func TestOwnerIsRemovedAndReadmitted(t *testing.T) {
 	}
 	submit(join("olga", stmt.RoleOwner))
 	a := w.author("olga", nil)
-	id, raws, err := a.Create(appspec.Spec{Policy: appspec.Policy{Name: "hello", Replicas: 2}})
+	id, raws, err := a.Create(appspec.Spec{Name: "hello", Replicas: 2})
 	if err != nil {
 		t.Fatal(err)
 	}

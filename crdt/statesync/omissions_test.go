@@ -19,7 +19,7 @@ func TestOmitted(t *testing.T) {
 		w.admit("n1", stmt.RoleNode)
 		w.admit("olga", stmt.RoleOwner)
 		a := w.author("olga", nil)
-		id, created, err := a.Create(appspec.Spec{Policy: appspec.Policy{Name: "hello"}})
+		id, created, err := a.Create(appspec.Spec{Name: "hello"})
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -99,7 +99,7 @@ func TestOmitted(t *testing.T) {
 func TestOmittedRoot(t *testing.T) {
 	w := newWorld(t)
 	w.admit("olga", stmt.RoleOwner)
-	id, created, err := w.author("olga", nil).Create(appspec.Spec{Policy: appspec.Policy{Name: "hello"}})
+	id, created, err := w.author("olga", nil).Create(appspec.Spec{Name: "hello"})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -148,7 +148,7 @@ func TestOmissionsAreBounded(t *testing.T) {
 
 func FuzzOmitted(f *testing.F) {
 	w := newWorld(f)
-	_, raws, err := w.author("olga", nil).Create(appspec.Spec{Policy: appspec.Policy{Name: "hello"}})
+	_, raws, err := w.author("olga", nil).Create(appspec.Spec{Name: "hello"})
 	if err != nil {
 		f.Fatal(err)
 	}

@@ -206,7 +206,7 @@ func TestReplicasConverge(t *testing.T) {
 			}
 			n.setCut(pub("n3"), true)
 			a := w.author("olga", nil)
-			id, raws, err := a.Create(appspec.Spec{Policy: appspec.Policy{Name: "hello", Replicas: 2}})
+			id, raws, err := a.Create(appspec.Spec{Name: "hello", Replicas: 2})
 			if err != nil {
 				t.Fatal(err)
 			}
@@ -240,7 +240,7 @@ func TestRestart(t *testing.T) {
 	w, n, ctx, dir := newWorld(t), newFakeNet(), context.Background(), t.TempDir()
 	w.admit("n1", stmt.RoleNode)
 	w.admit("olga", stmt.RoleOwner)
-	id, raws, err := w.author("olga", nil).Create(appspec.Spec{Policy: appspec.Policy{Name: "hello"}})
+	id, raws, err := w.author("olga", nil).Create(appspec.Spec{Name: "hello"})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -291,7 +291,7 @@ func TestLostDisk(t *testing.T) {
 	w.admit("n1", stmt.RoleNode)
 	w.admit("n2", stmt.RoleNode)
 	w.admit("olga", stmt.RoleOwner)
-	id, raws, err := w.author("olga", nil).Create(appspec.Spec{Policy: appspec.Policy{Name: "hello"}})
+	id, raws, err := w.author("olga", nil).Create(appspec.Spec{Name: "hello"})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -422,7 +422,7 @@ func TestConcurrentClientsCannotExceedTheLimitOfInstances(t *testing.T) {
 	w.admit("olga", stmt.RoleOwner)
 	r, _ := start(t, w, newFakeNet(), "n", t.TempDir())
 	create := func(a *crdt.Author) [][]byte {
-		_, raws, err := a.Create(appspec.Spec{Policy: appspec.Policy{Name: "app"}})
+		_, raws, err := a.Create(appspec.Spec{Name: "app"})
 		if err != nil {
 			t.Fatal(err)
 		}

@@ -84,12 +84,10 @@ func makeVectors(t *testing.T) vectorFile {
 	add("any owner", "root", w.member(stmt.MemberBody{AnyOwner: true, Role: stmt.RoleOwner}))
 	a := w.author("olga", nil)
 	id, raws, err := a.Create(appspec.Spec{
-		Policy: appspec.Policy{Name: "hello", Replicas: 2, Operators: []stmt.Key{pub("n1")}, Voters: []stmt.Key{pub("n1")}},
-		Settings: appspec.Settings{
-			Pack: testPack, VCPU: 1, MemoryBytes: 512 << 20, DiskBytes: 5 << 30, Expose: []string{"8080/tcp"},
-			Partition: appspec.PartitionFence,
-		},
-		Env: map[string]string{"A": "1"},
+		Name: "hello", Replicas: 2, Operators: []stmt.Key{pub("n1")}, Voters: []stmt.Key{pub("n1")},
+		Pack: testPack, VCPU: 1, MemoryBytes: 512 << 20, DiskBytes: 5 << 30, Expose: []string{"8080/tcp"},
+		Partition: appspec.PartitionFence,
+		Env:       map[string]string{"A": "1"},
 	})
 	if err != nil {
 		t.Fatal(err)
@@ -102,7 +100,7 @@ func makeVectors(t *testing.T) vectorFile {
 	}
 	add("spec change", "olga", set[0])
 	dw := newWorld(t)
-	did, droot, err := dw.author("olga", nil).Create(appspec.Spec{Policy: appspec.Policy{Name: "shared", Delegates: []stmt.Key{pub("dee")}}})
+	did, droot, err := dw.author("olga", nil).Create(appspec.Spec{Name: "shared", Delegates: []stmt.Key{pub("dee")}})
 	if err != nil {
 		t.Fatal(err)
 	}

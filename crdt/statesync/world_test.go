@@ -23,7 +23,7 @@ func gone(t testing.TB) (w *world, id string) {
 	w.admit("n1", stmt.RoleNode)
 	w.admit("n2", stmt.RoleNode)
 	w.admit("olga", stmt.RoleOwner)
-	id, raws, err := w.author("olga", nil).Create(appspec.Spec{Policy: appspec.Policy{Name: "hello"}})
+	id, raws, err := w.author("olga", nil).Create(appspec.Spec{Name: "hello"})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -52,7 +52,7 @@ func seeds(f *testing.F) [][]byte {
 	w.admit("n1", stmt.RoleNode)
 	w.admit("olga", stmt.RoleOwner)
 	a := w.author("olga", nil)
-	id, raws, err := a.Create(appspec.Spec{Policy: appspec.Policy{Name: "hello"}, Env: map[string]string{"A": "1"}})
+	id, raws, err := a.Create(appspec.Spec{Name: "hello", Env: map[string]string{"A": "1"}})
 	if err != nil {
 		f.Fatal(err)
 	}
@@ -251,7 +251,7 @@ func diffLines(want, got string) string {
 
 // create creates an instance of owner and returns its statements.
 func (w *world) create(owner string) (id string, raws [][]byte, err error) {
-	id, raws, err = w.author(owner, nil).Create(appspec.Spec{Policy: appspec.Policy{Name: "app", Replicas: 1}})
+	id, raws, err = w.author(owner, nil).Create(appspec.Spec{Name: "app", Replicas: 1})
 	w.raws = append(w.raws, raws...)
 	return id, raws, err
 }

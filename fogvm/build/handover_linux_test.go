@@ -58,7 +58,7 @@ func TestFormfileArrivesInThePack(t *testing.T) {
 	var files []formfile.File
 	var packs []rootnode.RunConfig
 	convert := func(f formfile.File) rootnode.RunConfig {
-		b := &builder{Options: Options{File: &f, Key: ed25519.NewKeyFromSeed(make([]byte, ed25519.SeedSize))}, users: assignUIDs(f.Users, accounts{})}
+		b := &builder{File: &f, Key: ed25519.NewKeyFromSeed(make([]byte, ed25519.SeedSize)), users: assignUIDs(f.Users, accounts{})}
 		c, err := b.runConfig(&Built{Init: b.File.Init, UIDs: b.listUIDs()})
 		if err != nil {
 			t.Fatal(err)

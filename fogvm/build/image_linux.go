@@ -224,8 +224,8 @@ func (b *imageBuilder) runCommand(ctx context.Context, n *buildplan.Node, info S
 		Docker: true, Commands: [][]string{n.Run.Args}, Dir: n.Run.Dir, User: cmp.Or(n.Run.User, "0"), NoNetwork: n.Run.NoNetwork || b.Offline,
 		Env: mergeEnv(hostProxies(), n.Run.Proxies, []string{"SOURCE_DATE_EPOCH=" + strconv.Itoa(Epoch)}), OwnEnv: n.Run.Env,
 		Mounts: []mountRequest{
-			{Mount: buildplan.Mount{Type: formfile.MountSecret, Target: resolv, Mode: 0o644}, Content: servers},
-			{Mount: buildplan.Mount{Type: formfile.MountSecret, Target: "/etc/hosts", Mode: 0o644}, Content: []byte(imageHosts)},
+			{Type: formfile.MountSecret, Target: resolv, Mode: 0o644, Content: servers},
+			{Type: formfile.MountSecret, Target: "/etc/hosts", Mode: 0o644, Content: []byte(imageHosts)},
 		},
 	}
 	last := &tailBuffer{}

@@ -35,7 +35,7 @@ func TestARunThatHasEndedIsNotRepeated(t *testing.T) {
 			disks := endedRuns{t.TempDir(), t.TempDir()}
 			boot := func(id string) (*serviceGroup, *member) {
 				s := &guestwire.Service{Name: "restore", Job: c.isJob, Config: guestwire.Config{Settings: run.Settings{RunOnce: id}}}
-				g := &serviceGroup{runs: disks, members: []*member{{serviceState: serviceState{Service: s}}}}
+				g := &serviceGroup{runs: disks, members: []*member{{Service: s}}}
 				check(t, g.loadOutcomes())
 				return g, g.members[0]
 			}

@@ -81,7 +81,7 @@ func (a *agent) startServiceGroup(cfg guestwire.Config) error {
 	for i := range cfg.Services {
 		s := &cfg.Services[i]
 		g.members = append(g.members, &member{
-			serviceState: serviceState{Service: s, status: guestwire.Status{Phase: guestwire.PhaseStarting}}, log: &applog.LinePrefixer{Prefix: guestwire.LogPrefix(s.Name), Out: a.output},
+			Service: s, status: guestwire.Status{Phase: guestwire.PhaseStarting}, log: &applog.LinePrefixer{Prefix: guestwire.LogPrefix(s.Name), Out: a.output},
 			restart: make(chan struct{}, 1), ended: make(chan struct{}),
 		})
 	}
@@ -485,7 +485,7 @@ func (g *serviceGroup) listStatuses() (all []guestwire.ServiceStatus) {
 	defer g.mu.Unlock()
 	for _, m := range g.members {
 		s := m.describe()
-		all = append(all, guestwire.ServiceStatus{Name: m.Name, Status: guestwire.Status{Phase: s.Phase, Why: s.Why, Reason: s.Reason, Restarts: s.Restarts}})
+		all = append(all, guestwire.ServiceStatus{Name: m.Name, Phase: s.Phase, Why: s.Why, Reason: s.Reason, Restarts: s.Restarts})
 	}
 	return all
 }

@@ -62,9 +62,9 @@ func TestAfterABootASharedVMWaitsForItsBackends(t *testing.T) {
 		"it takes too long":  {[]int{9000}, nil, -time.Second, []guestwire.Phase{starting}, []guestwire.Phase{ready}},
 		"it is a worker":     {nil, nil, time.Hour, []guestwire.Phase{starting}, []guestwire.Phase{ready}},
 	} {
-		web := &member{serviceState: serviceState{status: guestwire.Status{Phase: ready},
-			Service: &guestwire.Service{Name: "web", DependsOn: c.dependsOn, Config: guestwire.Config{Expose: []guestwire.Port{{Port: 80, Public: true}}}}}}
-		php := &member{serviceState: serviceState{Service: &guestwire.Service{Name: "php", Config: guestwire.Config{ImagePorts: c.ports}}}}
+		web := &member{status: guestwire.Status{Phase: ready},
+			Service: &guestwire.Service{Name: "web", DependsOn: c.dependsOn, Config: guestwire.Config{Expose: []guestwire.Port{{Port: 80, Public: true}}}}}
+		php := &member{Service: &guestwire.Service{Name: "php", Config: guestwire.Config{ImagePorts: c.ports}}}
 		g := &serviceGroup{vm: &agent{statuses: make(chan guestwire.Status, 1)}, members: []*member{php, web}, changed: make(chan struct{}),
 			proven: true, bootEnds: time.Now().Add(c.timeLeft)}
 		for step, phase := range c.php {
@@ -96,8 +96,8 @@ func TestPortsOfASharedVM(t *testing.T) {
 
 func TestOneServiceMergesALocalFolder(t *testing.T) {
 	service := func(user string) (s guestwire.Service) {
-		s.Name, s.Config.Data.Views = user, []run.View{{Place: run.Place{Volume: "/media"}, ReadOnly: user == "reader"}}
-		s.Config.User, s.Config.Data.Seeds = user, []run.Seed{{Place: run.Place{Volume: "/media"}}}
+		s.Name, s.Config.Data.Views = user, []run.View{{Volume: "/media", ReadOnly: user == "reader"}}
+		s.Config.User, s.Config.Data.Seeds = user, []run.Seed{{Volume: "/media"}}
 		return s
 	}
 	var counts []int
@@ -132,7 +132,7 @@ func TestAServiceStopsAfterAllThatNeedIt(t *testing.T) {
 	for _, s := range []guestwire.Service{
 		{Name: "db"}, {Name: "other"}, {Name: "api", Stopped: true, DependsOn: []run.Dependency{{Service: "db"}}}, {Name: "web", DependsOn: []run.Dependency{{Service: "api"}}},
 	} {
-		g.members = append(g.members, &member{serviceState: serviceState{Service: &s}})
+		g.members = append(g.members, &member{Service: &s})
 	}
 	if got := g.listDependents(g.members[0]); !slices.Equal(got, g.members[2:]) {
 		t.Errorf("db waits for %d services, want api and web", len(got))

@@ -177,7 +177,7 @@ func TestALockedGuestFollowsNoLinksInItsVolumesBeforeItsAppStarts(t *testing.T) 
 func TestAVolumeWithNoCopyBeginsEmpty(t *testing.T) {
 	v := volumesAt(t)
 	own, viewed, other := run.Volume{Path: "/own"}, run.Volume{Path: "/viewed"}, run.Volume{Path: "/other"}
-	data := run.Data{NoCopy: []string{"/own", "/view"}, Views: []run.View{{Place: run.Place{Volume: viewed.Path}, Path: "/view"}}}
+	data := run.Data{NoCopy: []string{"/own", "/view"}, Views: []run.View{{Volume: viewed.Path, Path: "/view"}}}
 	for _, folder := range []string{"own", "viewed", "view", "other"} {
 		putFile(t, "of the image", v.root, folder, "x")
 	}
@@ -195,7 +195,7 @@ func TestHiddenVolumeBeginsWithTheFilesAtItsMount(t *testing.T) {
 	v, hidden := volumesAt(t), run.Volume{Path: "/.compose/volume-1"}
 	putFile(t, "from the image", v.root, "data/x")
 	data := run.Data{Hidden: []string{hidden.Path}, Views: []run.View{
-		{Place: run.Place{Volume: hidden.Path, Sub: "part"}, Path: "/part"}, {Place: run.Place{Volume: hidden.Path}, Path: "/data"},
+		{Volume: hidden.Path, Sub: "part", Path: "/part"}, {Volume: hidden.Path, Path: "/data"},
 	}}
 	folder, err := v.ensureFolder(hidden, data)
 	check(t, err)

@@ -92,7 +92,7 @@ func TestAShimCannotPutItsUsageOnAnotherOwner(t *testing.T) {
 		must(t, err)
 	}
 	for run, annSent := range map[string]uint64{own.Reading().Run: 9, other.Reading().Run: 0, "new": 0} {
-		lie := VMUsage{Run: run, Source: meter.Fake, VM: "db-0", Owner: "bob", Counters: meter.Counters{Sent: 9}}
+		lie := VMUsage{Run: run, Source: meter.Fake, VM: "db-0", Owner: "bob", Sent: 9}
 		m.workers = map[string]*worker{"web-0": {id: "web-0", inst: lyingShim{answer: lie}}}
 		if all := (&managed{Manager: m}).readUsage(t, 2); all[0].Sent != 0 || all[1].Owner != "ann" || all[1].Sent != annSent {
 			t.Errorf("the readings are %+v", all)

@@ -15,7 +15,7 @@ import (
 )
 
 // generous limits put a test's disks behind the throttle without slowing the test down.
-var generous = Limits{Rates: Rates{SendSpeed: 50 << 20, DiskSpeed: 200 << 20, DiskOperations: 10_000}}
+var generous = Limits{SendSpeed: 50 << 20, DiskSpeed: 200 << 20, DiskOperations: 10_000}
 
 // limited treats every owner as a stranger.
 func (r rig) limited(t testing.TB, l Limits) rig {
@@ -64,7 +64,7 @@ func TestStrangersGuestIsLimitedAndLogged(t *testing.T) {
 	m.end(t)
 
 	blocked := make(chan Event, 1)
-	r = r.limited(t, Limits{Rates: Rates{SendSpeed: 1 << 20, DiskSpeed: 8 << 20}, ClosedPorts: []uint16{25}})
+	r = r.limited(t, Limits{SendSpeed: 1 << 20, DiskSpeed: 8 << 20, ClosedPorts: []uint16{25}})
 	r.cfg.OnEvent = func(e Event) {
 		if e.Kind == PortBlocked {
 			blocked <- e

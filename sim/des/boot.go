@@ -99,9 +99,9 @@ func (s *Sim) Boot(w Workload) {
 
 func (s *Sim) workloadSpec(w Workload, i int) appspec.Spec {
 	out := appspec.Spec{
-		Policy:   appspec.Policy{Name: fmt.Sprint("app-", i), Replicas: w.Replicas},
-		Settings: appspec.Settings{Pack: PackName(i + 1), VCPU: w.VCPU, MemoryBytes: w.Memory, Partition: w.Partition},
-		Orders:   appspec.Orders{Phase: appspec.PhaseRunning},
+		Name: fmt.Sprint("app-", i), Replicas: w.Replicas,
+		Pack: PackName(i + 1), VCPU: w.VCPU, MemoryBytes: w.Memory, Partition: w.Partition,
+		Phase: appspec.PhaseRunning,
 	}
 	if out.Replicate = w.Replicate; out.HasCopies() {
 		out.Labels = map[string]string{nodelabel.Copies: nodelabel.CopiesKept}
@@ -200,11 +200,10 @@ func anyNode(int) bool { return true }
 
 // addRunningReplica starts n with a running replica, and returns its claim.
 func (n *node) addRunningReplica(spec appspec.Spec, slot int) crdt.Claim {
-	v := &vm{owner: spec.Owner, run: true, pauseDelay: n.drawPauseDelay(), VM: plan.VM{
+	v := &vm{owner: spec.Owner, run: true, pauseDelay: n.drawPauseDelay(),
 		ID: appspec.VMID(spec.ID, slot), Slot: plan.Slot{Instance: spec.ID, Slot: slot}, Pack: spec.Pack, Run: true,
 		Incarnation: appspec.Incarnation(&spec, spec.Pack), Restart: plan.RestartToken(&spec),
-		Fenced: spec.Partition == appspec.PartitionFence, Copied: spec.HasCopies(),
-	}}
+		Fenced: spec.Partition == appspec.PartitionFence, Copied: spec.HasCopies()}
 	if v.Copied {
 		v.upAt = never // until its node has begun the first record
 	}

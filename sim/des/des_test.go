@@ -316,10 +316,7 @@ func chaos(s *Sim, rng *rand.Rand) {
 	case 6:
 		s.Suspend(i, time.Duration(rng.IntN(20000))*time.Millisecond)
 	case 7:
-		s.Ship(0, i, appspec.Spec{
-			Policy:   appspec.Policy{Name: fmt.Sprint("new-", len(mine)), Replicas: 1 + rng.IntN(3)},
-			Settings: appspec.Settings{Pack: PackName(900 + rng.IntN(9))},
-		})
+		s.Ship(0, i, appspec.Spec{Name: fmt.Sprint("new-", len(mine)), Replicas: 1 + rng.IntN(3), Pack: PackName(900 + rng.IntN(9))})
 	case 8:
 		if len(mine) > 0 {
 			s.Set(0, i, mine[rng.IntN(len(mine))].ID, func(spec *appspec.Spec) { spec.Replicas = 1 + rng.IntN(3) })

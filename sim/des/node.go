@@ -94,7 +94,7 @@ func (s *Sim) addNode() *node {
 	i := int32(len(s.nodes))
 	n := &node{
 		sim: s, i: i, priv: s.deriveKey("node", int(i)), rng: chance.Stream(s.cfg.Seed, useNode, uint64(i)),
-		vms: map[string]*vm{}, packs: map[string]*pack{}, received: map[string]bool{}, copier: copier{parts: map[plan.Slot]*copyPart{}},
+		vms: map[string]*vm{}, packs: map[string]*pack{}, received: map[string]bool{}, parts: map[plan.Slot]*copyPart{},
 	}
 	n.key = stmt.KeyOf(n.priv)
 	n.clock = clock{shows: longUp, ppm: s.clockDrift(i)}

@@ -181,7 +181,7 @@ func TestBackgroundIsFlat(t *testing.T) {
 	checkFlat(t, "background traffic without instances", func(int) load { return load{span: 2 * time.Minute} })
 	if long { // the ranking of as many instances takes a while
 		checkFlat(t, "background traffic with one replica per node", func(nodes int) load {
-			return load{Workload: Workload{Instances: nodes, Replicas: 1}, span: time.Minute}
+			return load{Instances: nodes, Replicas: 1, span: time.Minute}
 		})
 	}
 }
@@ -190,7 +190,7 @@ func TestBackgroundIsFlat(t *testing.T) {
 func TestWorkIsFlat(t *testing.T) {
 	testtier.NeedSlow(t)
 	checkFlat(t, "work", func(int) load {
-		return load{Workload: Workload{Instances: 50, Replicas: 1}, every: 2 * time.Second, span: 30 * time.Second}
+		return load{Instances: 50, Replicas: 1, every: 2 * time.Second, span: 30 * time.Second}
 	})
 }
 

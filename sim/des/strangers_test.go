@@ -36,15 +36,15 @@ func TestStrangersGetNothingOfAnInstanceThatNamesItsHosts(t *testing.T) {
 		var slots []plan.Slot
 		for k := range 10 {
 			spec := appspec.Spec{
-				Policy:   appspec.Policy{Name: fmt.Sprint("app-", k), Replicas: 2, Operators: []stmt.Key{s.Key(0), s.Key(1), stmt.KeyOf(owner)}},
-				Settings: appspec.Settings{Pack: PackName(k + 1)},
+				Name: fmt.Sprint("app-", k), Replicas: 2, Operators: []stmt.Key{s.Key(0), s.Key(1), stmt.KeyOf(owner)},
+				Pack: PackName(k + 1),
 			}
 			if k%2 == 0 {
 				spec.Replicas, spec.Replicate, spec.Labels = 1, appspec.ReplicateSync, map[string]string{nodelabel.Copies: nodelabel.CopiesKept}
 			}
 			slots = append(slots, plan.Slot{Instance: s.Ship(0, 0, spec)})
 		}
-		control := s.Ship(1, 0, appspec.Spec{Policy: appspec.Policy{Name: "anywhere", Replicas: 3}, Settings: appspec.Settings{Pack: PackName(99)}})
+		control := s.Ship(1, 0, appspec.Spec{Name: "anywhere", Replicas: 3, Pack: PackName(99)})
 		run := func(d time.Duration) {
 			for end := s.Now() + d; s.Now() < end; s.Run(5 * time.Second) {
 				checkOnlyHostsHave(t, s, hosts, control)

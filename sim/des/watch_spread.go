@@ -60,7 +60,7 @@ func (s *Sim) trackStatements(n *node, vs []stmt.Verified) {
 		if w.byID[st.ID] != nil {
 			continue
 		}
-		sp := &trackedStatement{Spread: Spread{Kind: st.Kind, By: int(n.i), Made: s.now}, id: st.ID, to: w.awake}
+		sp := &trackedStatement{Kind: st.Kind, By: int(n.i), Made: s.now, id: st.ID, to: w.awake}
 		w.lent = true
 		w.byID[st.ID] = sp
 		w.spreading = append(w.spreading, sp)

@@ -40,11 +40,7 @@ func swarm(t *testing.T, cfg Config, f func(t *testing.T, s *Swarm)) {
 }
 
 func app(n int) appspec.Spec {
-	return appspec.Spec{
-		Policy:   appspec.Policy{Name: "app", Replicas: 1},
-		Settings: appspec.Settings{Pack: des.PackName(n)},
-		Orders:   appspec.Orders{Phase: appspec.PhaseRunning},
-	}
+	return appspec.Spec{Name: "app", Replicas: 1, Pack: des.PackName(n), Phase: appspec.PhaseRunning}
 }
 
 // A node that knows three others finds the rest, and all agree.

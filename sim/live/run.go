@@ -323,9 +323,9 @@ func (r *run) shipInstance(i int, name string, replicas int) error {
 	}
 	n := len(r.names)
 	id, err := r.Ship(i, appspec.Spec{
-		Policy:   appspec.Policy{Name: cmp.Or(name, fmt.Sprint("new-", n)), Replicas: max(1, replicas)},
-		Settings: appspec.Settings{Pack: des.PackName(n + 1)},
-		Orders:   appspec.Orders{Phase: appspec.PhaseRunning},
+		Name: cmp.Or(name, fmt.Sprint("new-", n)), Replicas: max(1, replicas),
+		Pack:  des.PackName(n + 1),
+		Phase: appspec.PhaseRunning,
 	})
 	if err != nil {
 		return err

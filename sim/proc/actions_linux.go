@@ -310,11 +310,9 @@ func shipInstance(ctx context.Context, r *run, s scenario.Step, rng *rand.Rand) 
 
 func (r *run) newSpec(name string, replicas int, contract string, rng *rand.Rand) appspec.Spec {
 	out := appspec.Spec{
-		Policy: appspec.Policy{Name: name, Replicas: replicas},
-		Settings: appspec.Settings{
-			Pack: r.pack, Partition: contract, VCPU: 1, MemoryBytes: cmp.Or(r.Plan.Workload.MemoryMiB<<20, 256<<20), DiskBytes: 1 << 30,
-		},
-		Orders: appspec.Orders{Phase: appspec.PhaseRunning},
+		Name: name, Replicas: replicas,
+		Pack: r.pack, Partition: contract, VCPU: 1, MemoryBytes: cmp.Or(r.Plan.Workload.MemoryMiB<<20, 256<<20), DiskBytes: 1 << 30,
+		Phase: appspec.PhaseRunning,
 	}
 	if contract == appspec.PartitionStopMinority || contract == appspec.PartitionFence {
 		for _, i := range rng.Perm(len(r.nodes))[:cmp.Or(r.Plan.Workload.Voters, 3)] {

@@ -67,11 +67,7 @@ func newFakeSwarm(t *testing.T, change func(node int, a answers)) fakeSwarm {
 	o := newOwner(1, 0)
 	au, err := authors.New(o.key, r.network, nil)
 	must(t, err)
-	id, made, err := au.Create(appspec.Spec{
-		Policy:   appspec.Policy{Name: "web", Replicas: 2},
-		Settings: appspec.Settings{Pack: des.PackName(1)},
-		Orders:   appspec.Orders{Phase: appspec.PhaseRunning},
-	})
+	id, made, err := au.Create(appspec.Spec{Name: "web", Replicas: 2, Pack: des.PackName(1), Phase: appspec.PhaseRunning})
 	must(t, err)
 	o.acked, o.named["web"], r.owners = made, id, []*owner{o}
 	var list []map[string]any
@@ -175,7 +171,7 @@ func TestFencesAreChecked(t *testing.T) {
 		{"never seen", true, nil, []des.Invariant{Settles}},
 	} {
 		r := newFakeSwarm(t, nil)
-		r.fenced[r.id], r.ticks = c.fenced, &tickWatcher{Ticks: Ticks{Pause: 2 * time.Second}}
+		r.fenced[r.id], r.ticks = c.fenced, &tickWatcher{Pause: 2 * time.Second}
 		for _, s := range c.spans {
 			for x := s[1]; x <= s[2]; x++ {
 				at := r.began.Add(time.Duration(x * float64(time.Second)))

@@ -26,7 +26,7 @@ func (r *run) lines() []record.Line {
 // A VM ran from its first tick to its last, or until its node was powered off.
 func TestVMSpansAreRecorded(t *testing.T) {
 	r := runWithoutHost(3)
-	r.ticks = &tickWatcher{Ticks: Ticks{Pause: 5 * time.Second}}
+	r.ticks = &tickWatcher{Pause: 5 * time.Second}
 	r.began = time.Now().Add(-time.Minute)
 	at := func(s float64) time.Time { return r.began.Add(time.Duration(s * float64(time.Second))) }
 	tick := func(node int, instance string, slot int, from, to float64) {

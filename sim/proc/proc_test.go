@@ -106,11 +106,7 @@ func TestLostStatementsAreNoticed(t *testing.T) {
 	o := newOwner(1, 0)
 	au, err := authors.New(o.key, network, nil)
 	must(t, err)
-	spec := appspec.Spec{
-		Policy:   appspec.Policy{Name: "web", Replicas: 2},
-		Settings: appspec.Settings{Pack: "bafyreigdyrzt5sfp7udm7hu76uh7y26nf3efuylqabf3oclgtqy55fbzdi"},
-		Orders:   appspec.Orders{Phase: appspec.PhaseRunning},
-	}
+	spec := appspec.Spec{Name: "web", Replicas: 2, Pack: "bafyreigdyrzt5sfp7udm7hu76uh7y26nf3efuylqabf3oclgtqy55fbzdi", Phase: appspec.PhaseRunning}
 	id, made, err := au.Create(spec)
 	must(t, err)
 	scaled, err := au.Set(id, func(s *appspec.Spec) { s.Replicas = 3 })

@@ -30,7 +30,7 @@ type tickWatcher struct {
 }
 
 func watchTicks(nodes []*node) *tickWatcher {
-	w := &tickWatcher{Ticks: Ticks{Pause: tickPause}, end: make(chan struct{}), ended: make(chan struct{})}
+	w := &tickWatcher{Pause: tickPause, end: make(chan struct{}), ended: make(chan struct{})}
 	go func() {
 		defer close(w.ended)
 		tick := time.NewTicker(watchEvery)

@@ -196,8 +196,8 @@ func FuzzParse(f *testing.F) {
 		}
 	}
 	f.Fuzz(func(t *testing.T, src []byte) {
-		image := Inherited{Env: []EnvVar{{Key: "PORT", Value: "80"}}, Workdir: "/app", Expose: []Port{{Port: 80, Proto: "tcp"}}}
-		image.Image = "web:1"
+		image := Inherited{Env: []EnvVar{{Key: "PORT", Value: "80"}}, Workdir: "/app", Expose: []Port{{Port: 80, Proto: "tcp"}},
+			Image: "web:1"}
 		if _, err := ParseOn("Formfile", src, &image); err != nil {
 			checkErrors(t, src, err)
 		}

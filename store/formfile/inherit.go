@@ -26,7 +26,7 @@ func (p *parser) assumeImage(from string) {
 		return
 	}
 	p.imageUnread = KindOfFrom(from) != FromScratch
-	p.inheritImage(&Inherited{Settings: run.Settings{Image: from}})
+	p.inheritImage(&Inherited{Image: from})
 }
 
 // inheritImage makes the image's settings the state before the first instruction. mergeInherited

@@ -14,8 +14,8 @@ func sampleImage() *Inherited {
 	return &Inherited{
 		Env:     []EnvVar{{Key: "PATH", Value: "/opt/bin"}, {Key: "PORT", Value: "3000"}},
 		Workdir: "/srv", Entrypoint: []string{"serve"}, Health: &Health{Kind: "cmd", Command: []string{"check"}},
-		Expose:   []Port{{Port: 3000, Proto: "tcp"}, {Port: 53, Proto: "udp"}},
-		Settings: run.Settings{Image: "node:22", User: "node", StopSignal: "SIGQUIT", StartPeriod: 9, Volumes: []run.Volume{{Path: "/data", Bytes: 5 * GiB}}},
+		Expose: []Port{{Port: 3000, Proto: "tcp"}, {Port: 53, Proto: "udp"}},
+		Image:  "node:22", User: "node", StopSignal: "SIGQUIT", StartPeriod: 9, Volumes: []run.Volume{{Path: "/data", Bytes: 5 * GiB}},
 	}
 }
 

@@ -63,7 +63,7 @@ func parseGreeting(b []byte) (greeting, error) {
 	if len(b) < greetingSize || b[0] != greetingByte || b[41] > maxCandidates || b[42] > b[41] || len(b) != greetingSize+int(b[41])*addrSize {
 		return greeting{}, fmt.Errorf("carrier: greeting of %d bytes is malformed", len(b))
 	}
-	g := greeting{probeSecret: probeSecret{session: binary.BigEndian.Uint64(b[1:]), key: [32]byte(b[9:41])}}
+	g := greeting{session: binary.BigEndian.Uint64(b[1:]), key: [32]byte(b[9:41])}
 	for i := range int(b[41]) {
 		a := readAddr(b[greetingSize+i*addrSize:])
 		if !a.IsValid() {

@@ -59,7 +59,7 @@ func decodePeers(text string) ([]wg.Status, error) {
 			if n, err := hex.Decode(k[:], []byte(value)); err != nil || n != len(k) {
 				return nil, fmt.Errorf("malformed public key %q", value)
 			}
-			peers = append(peers, wg.Status{Peer: wg.Peer{Key: k}})
+			peers = append(peers, wg.Status{Key: k})
 			continue
 		}
 		if len(peers) == 0 {

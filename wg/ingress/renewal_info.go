@@ -2,7 +2,6 @@ package ingress
 
 import (
 	"context"
-	"crypto/tls"
 	"crypto/x509"
 	"time"
 
@@ -49,7 +48,7 @@ func (c *Certificates) isRecalled(leaf *x509.Certificate) bool {
 func (c *Certificates) refreshAdvice(now time.Time) {
 	for _, a := range c.listDueAdvice(now) {
 		ctx, cancel := context.WithTimeout(c.ctx, adviceTimeout)
-		info, err := c.acme.GetRenewalInfo(ctx, certmagic.Certificate{Certificate: tls.Certificate{Leaf: a.leaf}})
+		info, err := c.acme.GetRenewalInfo(ctx, certmagic.Certificate{Leaf: a.leaf})
 		cancel()
 		if err != nil { // not every authority gives advice
 			c.cfg.Logger.Debug("no renewal information", "domains", a.leaf.DNSNames, "err", err)

@@ -38,7 +38,7 @@ const (
 // newFilter installs a filter that drops everything.
 func newFilter(links *netlink.Handle, link netlink.Link) (*filter, error) {
 	f := &filter{links: links, index: link.Attrs().Index, own: map[netip.Addr]uint16{}}
-	q := &netlink.Ingress{QdiscAttrs: netlink.QdiscAttrs{LinkIndex: f.index, Handle: netlink.MakeHandle(0xffff, 0), Parent: netlink.HANDLE_INGRESS}}
+	q := &netlink.Ingress{LinkIndex: f.index, Handle: netlink.MakeHandle(0xffff, 0), Parent: netlink.HANDLE_INGRESS}
 	err := links.QdiscAdd(q)
 	if err == nil {
 		err = links.FilterAdd(f.newRule(dropPriority, unix.ETH_P_ALL, nil, netlink.TC_ACT_SHOT))
@@ -103,8 +103,8 @@ func (f *filter) allowRule(priority uint16, a netip.Addr) *netlink.U32 {
 
 func (f *filter) newRule(priority, protocol uint16, keys []netlink.TcU32Key, do netlink.TcAct) *netlink.U32 {
 	r := &netlink.U32{
-		FilterAttrs: netlink.FilterAttrs{LinkIndex: f.index, Parent: netlink.MakeHandle(0xffff, 0), Priority: priority, Protocol: protocol},
-		Actions:     []netlink.Action{&netlink.GenericAction{ActionAttrs: netlink.ActionAttrs{Action: do}}},
+		LinkIndex: f.index, Parent: netlink.MakeHandle(0xffff, 0), Priority: priority, Protocol: protocol,
+		Actions: []netlink.Action{&netlink.GenericAction{Action: do}},
 	}
 	if len(keys) > 0 {
 		r.Sel = &netlink.TcU32Sel{Flags: nl.TC_U32_TERMINAL, Keys: keys}

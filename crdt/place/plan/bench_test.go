@@ -29,9 +29,9 @@ func settledFleet(nodes, instances int) World {
 	for i := range instances {
 		s := appspec.Spec{
 			ID: fmt.Sprintf("i%05d", i), Generation: 1,
-			Policy:   appspec.Policy{Name: "web", Replicas: 3},
-			Settings: appspec.Settings{Pack: fmt.Sprintf("p%d", i), VCPU: 1, MemoryBytes: 512 << 20, DiskBytes: 5 << 30},
-			Orders:   appspec.Orders{Phase: appspec.PhaseRunning},
+			Name: "web", Replicas: 3,
+			Pack: fmt.Sprintf("p%d", i), VCPU: 1, MemoryBytes: 512 << 20, DiskBytes: 5 << 30,
+			Phase: appspec.PhaseRunning,
 		}
 		w.Instances = append(w.Instances, s)
 		for slot, at := range firstN(w.rankedNodes(&s, w.isAvailable), 3) {
@@ -99,9 +99,9 @@ func largeWorld(n, m int) World {
 		sum := sha256.Sum256(fmt.Append(nil, i))
 		s := appspec.Spec{
 			ID: fmt.Sprintf("%x", sum[:16]), Owner: stmt.Key{99}, Generation: 1,
-			Policy:   appspec.Policy{Name: "app", Replicas: 2},
-			Settings: appspec.Settings{Pack: fmt.Sprintf("%x", sum[16:]), VCPU: 1, MemoryBytes: 512 << 20, DiskBytes: 5 << 30},
-			Orders:   appspec.Orders{Phase: appspec.PhaseRunning},
+			Name: "app", Replicas: 2,
+			Pack: fmt.Sprintf("%x", sum[16:]), VCPU: 1, MemoryBytes: 512 << 20, DiskBytes: 5 << 30,
+			Phase: appspec.PhaseRunning,
 		}
 		w.Instances = append(w.Instances, s)
 		for slot, at := range firstN(w.rankedNodes(&s, w.isAvailable), 2) {

@@ -50,10 +50,10 @@ func newCopySwarm(t *testing.T, nodes int) *copySwarm {
 	c := &copySwarm{t: t, now: time.Hour, dead: map[stmt.Key]time.Duration{}, hosts: map[int]*copyHost{}}
 	c.spec = appspec.Spec{
 		ID: "db", Owner: stmt.Key{99}, Generation: 1,
-		Policy:   appspec.Policy{Name: "db", Replicas: 1, Replicate: appspec.ReplicateSync},
-		Settings: appspec.Settings{Pack: "A", VCPU: 1, MemoryBytes: 1 << 30, DiskBytes: 10 << 30},
-		Orders:   appspec.Orders{Phase: appspec.PhaseRunning},
-		Labels:   map[string]string{nodelabel.Copies: nodelabel.CopiesKept},
+		Name: "db", Replicas: 1, Replicate: appspec.ReplicateSync,
+		Pack: "A", VCPU: 1, MemoryBytes: 1 << 30, DiskBytes: 10 << 30,
+		Phase:  appspec.PhaseRunning,
+		Labels: map[string]string{nodelabel.Copies: nodelabel.CopiesKept},
 	}
 	for salt := 0; ; salt++ {
 		c.nodes = nil

@@ -90,7 +90,7 @@ type ReplicaCounts struct {
 
 // CountReplicas counts the replicas of all instances that are not stopped.
 func (w World) CountReplicas() (out ReplicaCounts) {
-	p := planner{Input: Input{World: w}} // for its quotas
+	p := planner{World: w} // for its quotas
 	for i := range w.Instances {
 		s := activeSpec(&w.Instances[i])
 		if s.Phase == appspec.PhaseStopped {

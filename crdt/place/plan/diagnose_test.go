@@ -25,16 +25,16 @@ func TestElectorates(t *testing.T) {
 		w.Nodes = append(w.Nodes, crdt.Node{Key: k})
 	}
 	w.Instances = []appspec.Spec{
-		{ID: "all", Settings: appspec.Settings{Partition: appspec.PartitionFence}, Policy: appspec.Policy{Voters: key(1, 4, 5)}},
-		{ID: "few", Settings: appspec.Settings{Partition: appspec.PartitionStopMinority}, Policy: appspec.Policy{Voters: key(4, 9, 2)}},
-		{ID: "keep", Policy: appspec.Policy{Voters: key(2, 3, 9)}},
-		{ID: "most", Settings: appspec.Settings{Partition: appspec.PartitionFence}, Policy: appspec.Policy{Voters: key(1, 4, 3)}},
-		{ID: "none", Settings: appspec.Settings{Partition: appspec.PartitionFence}},
+		{ID: "all", Partition: appspec.PartitionFence, Voters: key(1, 4, 5)},
+		{ID: "few", Partition: appspec.PartitionStopMinority, Voters: key(4, 9, 2)},
+		{ID: "keep", Voters: key(2, 3, 9)},
+		{ID: "most", Partition: appspec.PartitionFence, Voters: key(1, 4, 3)},
+		{ID: "none", Partition: appspec.PartitionFence},
 		{
-			ID:       "stopped",
-			Settings: appspec.Settings{Partition: appspec.PartitionFence},
-			Policy:   appspec.Policy{Voters: key(9)},
-			Orders:   appspec.Orders{Phase: appspec.PhaseStopped},
+			ID:        "stopped",
+			Partition: appspec.PartitionFence,
+			Voters:    key(9),
+			Phase:     appspec.PhaseStopped,
 		},
 	}
 	var got []string
@@ -61,11 +61,11 @@ func TestOverruns(t *testing.T) {
 		Claims: map[string][]crdt.Claim{"a": {{Node: stmt.Key{7}, Instance: "a", Slot: 2}}},
 	}
 	for _, s := range []appspec.Spec{
-		{ID: "a", Owner: stmt.Key{2}, Policy: appspec.Policy{Replicas: 2}}, {ID: "b", Owner: stmt.Key{1}, Policy: appspec.Policy{Replicas: 5}}, {
+		{ID: "a", Owner: stmt.Key{2}, Replicas: 2}, {ID: "b", Owner: stmt.Key{1}, Replicas: 5}, {
 			ID: "c", Owner: stmt.Key{2},
-			Policy: appspec.Policy{Replicas: 4},
+			Replicas: 4,
 		},
-		{ID: "d", Owner: stmt.Key{3}, Policy: appspec.Policy{Replicas: 5}}, {ID: "e", Owner: stmt.Key{4}, Policy: appspec.Policy{Replicas: 50}},
+		{ID: "d", Owner: stmt.Key{3}, Replicas: 5}, {ID: "e", Owner: stmt.Key{4}, Replicas: 50},
 	} {
 		s.Phase = appspec.PhaseRunning
 		w.Instances = append(w.Instances, s)

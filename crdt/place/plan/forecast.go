@@ -227,7 +227,7 @@ func (d displacement) conclude(after World, dead stmt.Key) ReplicaForecast {
 			out.Obstacle = OnlyCopy
 		}
 	case s.Phase != appspec.PhaseStopped:
-		p := planner{Input: Input{World: after}}
+		p := planner{World: after}
 		out.Obstacle, out.Why = NoRoom, cmp.Or(p.excessOf(s, d.slot).why, after.shortageReason(s, "no other node").text)
 	}
 	if s.Phase == appspec.PhaseStopped {

@@ -53,7 +53,7 @@ func (w *World) rehearseTakeovers(all []displacement) {
 // findNodesInTurn returns the first n nodes in turn for each pending replica, sorted, and their replicas.
 func (w World) findNodesInTurn(all []displacement, n int) (nodes []stmt.Key, inTurn map[stmt.Key][]*displacement) {
 	inTurn = map[stmt.Key][]*displacement{}
-	p := planner{Input: Input{World: w}, used: w.usageByNode()}
+	p := planner{World: w, used: w.usageByNode()}
 	for i := range all {
 		d := &all[i]
 		if !d.pending {

@@ -150,7 +150,7 @@ func (w World) StillLeaving(s *appspec.Spec) (out []stmt.Key) {
 		return nil
 	}
 	s = activeSpec(s)
-	p, claims := planner{Input: Input{World: w}, used: w.usageByNode()}, w.Claims[s.ID]
+	p, claims := planner{World: w, used: w.usageByNode()}, w.Claims[s.ID]
 	hasSuccessor := map[int]bool{}
 	for _, v := range p.findVacancies(s, claims) {
 		hasSuccessor[v.slot] = len(v.turns) > 0 && isRunnable(s)

@@ -174,10 +174,7 @@ func TestTenThousandMembersMoveNoReplicaThatNamesItsHosts(t *testing.T) {
 	}
 	author, err := authors.New(owner, network, nil)
 	apply(nil, err)
-	id, raws, err := author.Create(appspec.Spec{
-		Policy:   appspec.Policy{Name: "db", Replicas: 2, Operators: []stmt.Key{stmt.KeyOf(host)}},
-		Settings: appspec.Settings{Pack: pack},
-	})
+	id, raws, err := author.Create(appspec.Spec{Name: "db", Replicas: 2, Operators: []stmt.Key{stmt.KeyOf(host)}, Pack: pack})
 	apply(raws, err)
 	join := func(key ed25519.PrivateKey, memory, generation uint64, accept string) {
 		registers := crdt.NewRegisters(key, network, 0)
@@ -204,7 +201,7 @@ func TestTenThousandMembersMoveNoReplicaThatNamesItsHosts(t *testing.T) {
 		join(keyOf(n), 4<<40, 9, nodelabel.AcceptOf(true, nil))
 		author, err := authors.New(keyOf(n), network, nil)
 		apply(nil, err)
-		_, raws, err := author.Create(appspec.Spec{Policy: appspec.Policy{Name: "flood"}, Settings: appspec.Settings{Pack: pack}})
+		_, raws, err := author.Create(appspec.Spec{Name: "flood", Pack: pack})
 		apply(raws, err)
 	}
 	state.View()

@@ -12,10 +12,10 @@ import (
 
 func signedBefore() appspec.Spec {
 	return appspec.Spec{
-		Policy:   appspec.Policy{Name: "web", SSHKeys: []string{"ssh-ed25519 k"}},
-		Settings: appspec.Settings{Pack: "bafypack", DiskBytes: 5 << 30, VCPU: 2, MemoryBytes: 512 << 20, Expose: []string{"8080/tcp"}},
-		Orders:   appspec.Orders{Recreate: 2, Restart: 3},
-		Env:      map[string]string{"A": "1"},
+		Name: "web", SSHKeys: []string{"ssh-ed25519 k"},
+		Pack: "bafypack", DiskBytes: 5 << 30, VCPU: 2, MemoryBytes: 512 << 20, Expose: []string{"8080/tcp"},
+		Recreate: 2, Restart: 3,
+		Env: map[string]string{"A": "1"},
 	}
 }
 

@@ -68,7 +68,7 @@ func (w World) WithIndex(before World) World {
 	b.anyLimits = len(w.shares) > 0
 	sameNodes := before.index != nil && nodesRankAlike(before.Nodes, w.Nodes)
 	b.findFullNodes(w, before, sameNodes)
-	p := &planner{Input: Input{World: w}, used: b.used}
+	p := &planner{World: w, used: b.used}
 	same := sameNodes && w.hasSameRankings(before, b)
 	b.entries = make([]indexEntry, len(w.Instances))
 	for i := range w.Instances {

@@ -51,7 +51,7 @@ func (w World) ExplainDeparture(s *appspec.Spec, c crdt.Claim, name string) stri
 func (w World) ExplainMove(s *appspec.Spec, former, next crdt.Claim, departure string) string {
 	isOrdered := next.Move.ID != "" && next.Move.ID != former.Move.ID && next.Move.Failed == ""
 	before := slices.DeleteFunc(slices.Clone(w.Claims[s.ID]), func(c crdt.Claim) bool { return c.Node == next.Node || c.Node == former.Node })
-	p := planner{Input: Input{World: w}} // without usage, because the room on the new node is taken by now
+	p := planner{World: w} // without usage, because the room on the new node is taken by now
 	p.World.Ranks = &Ranks{}
 	switch {
 	case isOrdered && !w.isDead(former.Node):

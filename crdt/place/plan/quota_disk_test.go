@@ -29,9 +29,9 @@ func (c *copySwarm) withWeb(gib uint64) World {
 	w := c.world()
 	w.Instances = append(w.Instances, appspec.Spec{
 		ID: "web", Owner: c.spec.Owner,
-		Policy:   appspec.Policy{Name: "web", Replicas: 1},
-		Orders:   appspec.Orders{Phase: appspec.PhaseRunning},
-		Settings: appspec.Settings{DiskBytes: gib << 30},
+		Name: "web", Replicas: 1,
+		Phase:     appspec.PhaseRunning,
+		DiskBytes: gib << 30,
 	})
 	return w
 }

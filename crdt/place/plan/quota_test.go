@@ -26,9 +26,9 @@ func quotaWorld(t *rapid.T) (World, stmt.Quota) {
 	for i := range rapid.IntRange(0, 6).Draw(t, "n") {
 		s := appspec.Spec{
 			ID: string(rune('a' + i)), Owner: stmt.Key{99}, Generation: 2,
-			Settings: appspec.Settings{Pack: "p", VCPU: rapid.IntRange(0, 3).Draw(t, "vcpu"), MemoryBytes: rapid.Uint64Range(1, 4).Draw(t, "GiB") << 29},
-			Policy:   appspec.Policy{Replicas: rapid.IntRange(0, 4).Draw(t, "replicas")},
-			Orders:   appspec.Orders{Phase: appspec.PhaseRunning},
+			Pack: "p", VCPU: rapid.IntRange(0, 3).Draw(t, "vcpu"), MemoryBytes: rapid.Uint64Range(1, 4).Draw(t, "GiB") << 29,
+			Replicas: rapid.IntRange(0, 4).Draw(t, "replicas"),
+			Phase:    appspec.PhaseRunning,
 		}
 		if rapid.IntRange(0, 5).Draw(t, "stopped") == 0 {
 			s.Phase = appspec.PhaseStopped
@@ -107,8 +107,8 @@ func TestQuotaHolds(t *testing.T) {
 		more := w
 		more.Instances = append([]appspec.Spec{{
 			ID: "A", Owner: stmt.Key{99},
-			Policy: appspec.Policy{Replicas: 4},
-			Orders: appspec.Orders{Phase: appspec.PhaseRunning},
+			Replicas: 4,
+			Phase:    appspec.PhaseRunning,
 		}}, w.Instances...)
 		for i := range more.Instances {
 			more.Instances[i].Replicas++

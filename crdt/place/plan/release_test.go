@@ -34,10 +34,10 @@ func newReleaseHost(t *testing.T, volumes bool) *releaseHost {
 	}
 	spec := appspec.Spec{
 		ID: "web", Owner: stmt.Key{99}, Generation: 1,
-		Policy:   appspec.Policy{Name: "web", Replicas: 1},
-		Settings: appspec.Settings{Pack: firstPack, Disk: "one", VCPU: 1, MemoryBytes: 1 << 30, DiskBytes: 5 << 30},
-		Orders:   appspec.Orders{Phase: appspec.PhaseRunning},
-		Labels:   labels,
+		Name: "web", Replicas: 1,
+		Pack: firstPack, Disk: "one", VCPU: 1, MemoryBytes: 1 << 30, DiskBytes: 5 << 30,
+		Phase:  appspec.PhaseRunning,
+		Labels: labels,
 	}
 	h := &releaseHost{t: t, in: Input{Now: time.Hour, Self: stmt.Key{1}, MayStartBeside: true, VMs: map[string]VMStatus{},
 		Packs: map[string]PackStatus{firstPack: {State: Complete}, secondPack: {State: Complete}},

@@ -24,7 +24,7 @@ func TestAReplicaKnowsTheDeadNodeThatItReplaces(t *testing.T) {
 		"another slot":           {func(s *appspec.Spec, _, c *crdt.Claim) { s.Replicas, c.Slot = 2, 1 }, false, false},
 		"the former has resumed": {func(_ *appspec.Spec, former, _ *crdt.Claim) { former.Node = stmt.Key{3} }, false, false},
 	} {
-		s := appspec.Spec{Policy: appspec.Policy{Replicas: 1}}
+		s := appspec.Spec{Replicas: 1}
 		former := crdt.Claim{Node: dead, Generation: 1, Phase: crdt.ClaimRunning, Ready: true}
 		c := crdt.Claim{Node: stmt.Key{2}, Generation: 2, Phase: crdt.ClaimRunning}
 		test.change(&s, &former, &c)

@@ -17,10 +17,10 @@ func TestRestoredReplicaStaysWithItsData(t *testing.T) {
 	self, labels := stmt.Key{1}, map[string]string{nodelabel.Volumes: nodelabel.VolumesKept}
 	spec := appspec.Spec{
 		ID: "db", Owner: stmt.Key{99}, Generation: 1,
-		Policy:   appspec.Policy{Name: "db", Replicas: 1},
-		Settings: appspec.Settings{Pack: "p", VCPU: 1, MemoryBytes: 512 << 20, DiskBytes: 5 << 30},
-		Orders:   appspec.Orders{Phase: appspec.PhaseRunning, Restores: map[int]appspec.Restore{0: {ID: "r1", Command: "form restore f"}}},
-		Labels:   labels,
+		Name: "db", Replicas: 1,
+		Pack: "p", VCPU: 1, MemoryBytes: 512 << 20, DiskBytes: 5 << 30,
+		Phase: appspec.PhaseRunning, Restores: map[int]appspec.Restore{0: {ID: "r1", Command: "form restore f"}},
+		Labels: labels,
 	}
 	for _, tc := range []struct {
 		name, secrets string
@@ -50,10 +50,10 @@ func TestRestoredReplicaStaysWithItsData(t *testing.T) {
 
 func TestEndOfAHoldRestartsTheReplicaButEndOfARestoreDoesNot(t *testing.T) {
 	plain := RestartToken(&appspec.Spec{})
-	if RestartToken(&appspec.Spec{Orders: appspec.Orders{HeldFor: []string{"DB"}}}) == plain {
+	if RestartToken(&appspec.Spec{HeldFor: []string{"DB"}}) == plain {
 		t.Error("a held guest would not restart to run its app")
 	}
-	if RestartToken(&appspec.Spec{Orders: appspec.Orders{Restores: map[int]appspec.Restore{0: {ID: "r1"}}}}) != plain {
+	if RestartToken(&appspec.Spec{Restores: map[int]appspec.Restore{0: {ID: "r1"}}}) != plain {
 		t.Error("a restored replica would boot a second time")
 	}
 }

@@ -14,9 +14,9 @@ func TestReplicaWithoutItsSecrets(t *testing.T) {
 	self := stmt.Key{1}
 	spec := appspec.Spec{
 		ID: "web", Owner: stmt.Key{99}, Generation: 2,
-		Policy:   appspec.Policy{Name: "web", Replicas: 1},
-		Settings: appspec.Settings{Pack: "p2", VCPU: 1, MemoryBytes: 512 << 20, DiskBytes: 5 << 30},
-		Orders:   appspec.Orders{Phase: appspec.PhaseRunning},
+		Name: "web", Replicas: 1,
+		Pack: "p2", VCPU: 1, MemoryBytes: 512 << 20, DiskBytes: 5 << 30,
+		Phase: appspec.PhaseRunning,
 	}
 	id, inc, token := appspec.VMID("web", 0), appspec.Incarnation(&spec, "p2"), RestartToken(&spec)
 	const why = "waits for its secrets: run form secret sync web"
@@ -79,12 +79,7 @@ func TestReplicaWithoutItsSecrets(t *testing.T) {
 
 // Keeps is true only for the holder of a slot.
 func TestKeeps(t *testing.T) {
-	spec := appspec.Spec{
-		ID:       "web",
-		Policy:   appspec.Policy{Name: "web", Replicas: 1},
-		Orders:   appspec.Orders{Phase: appspec.PhaseRunning},
-		Settings: appspec.Settings{VCPU: 1, MemoryBytes: 512 << 20, DiskBytes: 5 << 30},
-	}
+	spec := appspec.Spec{ID: "web", Name: "web", Replicas: 1, Phase: appspec.PhaseRunning, VCPU: 1, MemoryBytes: 512 << 20, DiskBytes: 5 << 30}
 	w := World{MayRun: func(_ *appspec.Spec, k stmt.Key) bool { return k[0] != 4 }, Dead: map[stmt.Key]time.Duration{{3}: 1}}
 	for n := byte(1); n <= 5; n++ {
 		w.Nodes = append(w.Nodes, crdt.Node{Key: stmt.Key{n}, Total: crdt.Resources{CPUs: 4, Memory: 4 << 30, Disk: 100 << 30}})
@@ -117,12 +112,7 @@ func TestKeeps(t *testing.T) {
 
 // A node that claims every slot of an instance, with the highest generations, holds only one.
 func TestNodeKeepsOneSlotOfAnInstance(t *testing.T) {
-	spec := appspec.Spec{
-		ID:       "web",
-		Policy:   appspec.Policy{Name: "web", Replicas: 3},
-		Orders:   appspec.Orders{Phase: appspec.PhaseRunning},
-		Settings: appspec.Settings{VCPU: 1, MemoryBytes: 512 << 20, DiskBytes: 5 << 30},
-	}
+	spec := appspec.Spec{ID: "web", Name: "web", Replicas: 3, Phase: appspec.PhaseRunning, VCPU: 1, MemoryBytes: 512 << 20, DiskBytes: 5 << 30}
 	w := World{MayRun: func(*appspec.Spec, stmt.Key) bool { return true }, Claims: map[string][]crdt.Claim{}}
 	for n := byte(1); n <= 4; n++ {
 		w.Nodes = append(w.Nodes, crdt.Node{Key: stmt.Key{n}, Total: crdt.Resources{CPUs: 4, Memory: 4 << 30, Disk: 100 << 30}})

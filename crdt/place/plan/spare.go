@@ -110,7 +110,7 @@ func (w World) WantedHolders(pack string) int {
 				nodes[c.Node] = true
 			}
 		}
-		p := planner{Input: Input{World: w}}
+		p := planner{World: w}
 		if p.isWhollyOverQuota(s) {
 			continue
 		}

@@ -183,7 +183,7 @@ func (w World) summarizeSlots(s *appspec.Spec) slotSummary {
 			*to = cause{code, fmt.Sprintf(format, args...)}
 		}
 	}
-	p := planner{Input: Input{World: w}, used: w.usageByNode()}
+	p := planner{World: w, used: w.usageByNode()}
 	takers := map[int]bool{}
 	if vacant, _ := p.findVacantSlots(s, claims); len(vacant) > 0 && p.hasTaker(s, claims) {
 		for _, v := range vacant {

@@ -20,9 +20,9 @@ func world3() (World, *appspec.Spec) {
 		MayRun: func(*appspec.Spec, stmt.Key) bool { return true },
 		Instances: []appspec.Spec{{
 			ID: "web", Owner: stmt.Key{99}, Generation: 3,
-			Policy:   appspec.Policy{Name: "web", Replicas: 2},
-			Settings: appspec.Settings{Pack: "p1", VCPU: 1, MemoryBytes: 1 << 30, DiskBytes: 1 << 30},
-			Orders:   appspec.Orders{Phase: appspec.PhaseRunning},
+			Name: "web", Replicas: 2,
+			Pack: "p1", VCPU: 1, MemoryBytes: 1 << 30, DiskBytes: 1 << 30,
+			Phase: appspec.PhaseRunning,
 		}},
 	}
 	for i := range byte(3) {
@@ -193,19 +193,17 @@ func TestFreeCapacity(t *testing.T) {
 		spec appspec.Spec
 		want string
 	}{
-		{appspec.Spec{Settings: appspec.Settings{VCPU: 14, MemoryBytes: 256 << 20, DiskBytes: 1 << 30}}, ""},
-		{appspec.Spec{Settings: appspec.Settings{VCPU: 15}}, "its CPUs are taken"},
-		{appspec.Spec{Settings: appspec.Settings{VCPU: 1, MemoryBytes: 257 << 20}}, "its memory is taken"},
-		{appspec.Spec{Settings: appspec.Settings{VCPU: 1, MemoryBytes: 256 << 20, DiskBytes: 1<<30 + 1}}, "its disk is taken"},
+		{appspec.Spec{VCPU: 14, MemoryBytes: 256 << 20, DiskBytes: 1 << 30}, ""},
+		{appspec.Spec{VCPU: 15}, "its CPUs are taken"},
+		{appspec.Spec{VCPU: 1, MemoryBytes: 257 << 20}, "its memory is taken"},
+		{appspec.Spec{VCPU: 1, MemoryBytes: 256 << 20, DiskBytes: 1<<30 + 1}, "its disk is taken"},
 		{appspec.Spec{}, "its memory is taken"}, // an empty spec has the default size
 	} {
 		if got := noRoomReason(&node, used, &tc.spec); got != tc.want {
 			t.Errorf("%+v: %q, want %q", tc.spec, got, tc.want)
 		}
 	}
-	if node.Full = true; !strings.Contains(noRoomReason(&node, crdt.Resources{}, &appspec.Spec{
-		Settings: appspec.Settings{VCPU: 1, MemoryBytes: 1, DiskBytes: 1},
-	}), "budget") {
+	if node.Full = true; !strings.Contains(noRoomReason(&node, crdt.Resources{}, &appspec.Spec{VCPU: 1, MemoryBytes: 1, DiskBytes: 1}), "budget") {
 		t.Error("a node whose budget is full has room")
 	}
 	w, s := world3()

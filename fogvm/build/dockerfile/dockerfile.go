@@ -21,7 +21,6 @@ import (
 	"github.com/moby/buildkit/frontend/dockerfile/instructions"
 	"github.com/moby/buildkit/frontend/dockerfile/linter"
 	"github.com/moby/buildkit/frontend/dockerfile/parser"
-	"github.com/moby/buildkit/frontend/dockerui"
 	"github.com/moby/buildkit/solver/pb"
 	"github.com/moby/buildkit/util/apicaps"
 	dockerspec "github.com/moby/docker-image-spec/specs-go/v1"
@@ -125,7 +124,7 @@ func Compile(ctx context.Context, name string, src []byte, o Options) (*Compiled
 		}
 	}
 	res, err := dockerfile2llb.Dockerfile2LLB(ctx, text, dockerfile2llb.ConvertOpt{
-		Config:    dockerui.Config{BuildArgs: maps.Clone(o.Args), Target: o.Target, BuildPlatforms: []ocispec.Platform{platform}},
+		BuildArgs: maps.Clone(o.Args), Target: o.Target, BuildPlatforms: []ocispec.Platform{platform},
 		SourceMap: llb.NewSourceMap(nil, name, "Dockerfile", text), TargetPlatform: &platform,
 		MetaResolver: t.images, LLBCaps: supportedCapabilities(),
 		Warn: func(_, _, _, _ string, _ []parser.Range) {}, // advice on style

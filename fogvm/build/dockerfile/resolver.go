@@ -44,8 +44,8 @@ func (r *resolver) ResolveImageConfig(ctx context.Context, ref string, opt sourc
 		}
 		r.pulled[ref] = img
 	}
-	config := dockerspec.DockerOCIImage{Config: img.Config}
-	config.Platform = *platform
+	config := dockerspec.DockerOCIImage{Config: img.Config,
+		Platform: *platform}
 	for _, layer := range img.Layers { // the front end treats an image without layers as scratch
 		config.RootFS.DiffIDs = append(config.RootFS.DiffIDs, digest.NewDigestFromBytes(digest.SHA256, layer.SHA256))
 	}

@@ -65,7 +65,7 @@ func TestPullChoosesThePlatform(t *testing.T) {
 	im, reg := newImporter(t), startRegistry(t)
 	var index v1.ImageIndex = empty.Index
 	for _, platform := range []string{"unknown/unknown", "windows/" + runtime.GOARCH, "linux/s390x", "linux/" + runtime.GOARCH + "/v9", "linux/" + runtime.GOARCH} {
-		index = mutate.AppendManifests(index, mutate.IndexAddendum{Add: makeImage(items{file("for", platform)}), Descriptor: v1.Descriptor{Platform: must(v1.ParsePlatform(platform))}})
+		index = mutate.AppendManifests(index, mutate.IndexAddendum{Add: makeImage(items{file("for", platform)}), Platform: must(v1.ParsePlatform(platform))})
 	}
 	ref := must(reg.Push("web:1", index))
 	expectTop(t, im, pull(t, im, ref, PullMissing), "for=linux/"+runtime.GOARCH)

@@ -203,7 +203,7 @@ func (r *registry) openManifest(ctx context.Context, digest v1.Hash) (io.ReadClo
 }
 
 func (r *registry) openBlob(ctx context.Context, digest v1.Hash) (io.ReadCloser, error) {
-	d := &download{retrier: retrier{registry: r}, ctx: ctx, path: "blobs/" + digest.String()}
+	d := &download{registry: r, ctx: ctx, path: "blobs/" + digest.String()}
 	if err := d.repeat(ctx, d.open); err != nil {
 		return nil, r.explainError(err)
 	}

@@ -31,10 +31,9 @@ const (
 // one line about a setting that could not be translated. Only an unusable user, command or working
 // directory is an error.
 func (img *Image) RunConfig() (cfg rootnode.RunConfig, notes []string, err error) {
-	t := translation{RunConfig: rootnode.RunConfig{
+	t := translation{
 		VCPU: formfile.DefaultVCPU, MemoryBytes: formfile.DefaultMemoryBytes, DiskBytes: formfile.DefaultDiskBytes,
-		Restart: formfile.DefaultRestart, Init: "agent", Partition: formfile.DefaultPartition,
-	}}
+		Restart: formfile.DefaultRestart, Init: "agent", Partition: formfile.DefaultPartition}
 	name := strings.Join(strings.FieldsFunc(img.Name, unicode.IsControl), " ")
 	t.Image = cmp.Or(strings.ToValidUTF8(name[:min(len(name), run.MaxImageName)], ""), "image")
 	c := &img.Config

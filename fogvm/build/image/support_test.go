@@ -38,11 +38,11 @@ func check(t testing.TB, err error) {
 }
 
 func hardLink(name, target string) imagetest.Entry {
-	return imagetest.Entry{Header: tar.Header{Typeflag: tar.TypeLink, Name: name, Linkname: target}}
+	return imagetest.Entry{Typeflag: tar.TypeLink, Name: name, Linkname: target}
 }
 
 func device(name string, major int64) imagetest.Entry {
-	return imagetest.Entry{Header: tar.Header{Typeflag: tar.TypeChar, Name: name, Devmajor: major}}
+	return imagetest.Entry{Typeflag: tar.TypeChar, Name: name, Devmajor: major}
 }
 
 func withXattrs(e imagetest.Entry, pairs ...string) imagetest.Entry {

@@ -120,12 +120,11 @@ func (t *checkedTransport) transportFor(u *url.URL) *hostTransport {
 	if h := t.hosts[u.Host]; h != nil {
 		return h
 	}
-	h := &hostTransport{Transport: http.Transport{
+	h := &hostTransport{
 		Proxy: http.ProxyFromEnvironment, ForceAttemptHTTP2: true, DisableCompression: true, IdleConnTimeout: time.Minute,
 		TLSClientConfig: &tls.Config{InsecureSkipVerify: t.isInsecure(u)},
 		// A request that stalls on a dead connection must not be repeated on the same one.
-		HTTP2: &http.HTTP2Config{SendPingTimeout: t.stall / 2, PingTimeout: t.stall / 2},
-	}}
+		HTTP2: &http.HTTP2Config{SendPingTimeout: t.stall / 2, PingTimeout: t.stall / 2}}
 	if t.dial != nil {
 		h.Proxy, h.DialContext = nil, t.dial
 	} else if isLocalhost(u.Hostname()) { // a proxy or a name server could lead a password elsewhere

@@ -107,7 +107,7 @@ func (v Verifier) readCandidate(instance string, e Evidence, roots Roots) (c *ca
 	if err != nil {
 		return nil, err
 	}
-	c = &candidate{Verifier: v, Evidence: e, Verified: Verified{Spec: spec}, instance: instance}
+	c = &candidate{Verifier: v, Evidence: e, Spec: spec, instance: instance}
 	if e.Launch.IsKeeper() {
 		c.isGranted = slices.ContainsFunc(grantedReleases(spec), func(s appspec.Spec) bool {
 			pack, _, err := roots.Pack(s.Pack)

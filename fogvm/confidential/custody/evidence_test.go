@@ -223,9 +223,9 @@ func TestTheHashOfALaunchNeverChanges(t *testing.T) {
 	w.Must(err)
 	spec := appspec.Spec{
 		ID: strings.Repeat("a", 32), Owner: Key("owner"),
-		Policy:   appspec.Policy{Name: "db"},
-		Settings: appspec.Settings{Pack: "pack", Expose: []string{"80/tcp"}},
-		Env:      map[string]string{"B": "2", "A": "1"},
+		Name: "db",
+		Pack: "pack", Expose: []string{"80/tcp"},
+		Env: map[string]string{"B": "2", "A": "1"},
 	}
 	l := custody.ReplicaLaunch(w.State.View(), &spec, pack, 1)
 	l.Variables = []string{"TOKEN"}

@@ -117,7 +117,7 @@ func Create(f Files, origin, id uint64, whole bool) (*Copy, error) {
 				return err
 			}
 		}
-		m := meta{Origin: origin, ID: id, Salt: rand.Uint64(), Sealed: rules.Sealed{Whole: whole}, shape: shape{Label: c.files.Label}}
+		m := meta{Origin: origin, ID: id, Salt: rand.Uint64(), Whole: whole, Label: c.files.Label}
 		for disk := range Disks {
 			info, err := c.openDisk(disk)
 			if err != nil {

@@ -33,9 +33,9 @@ $l = IO::Socket::INET->new(LocalPort => $port, Listen => 9, ReuseAddr => 1); und
 
 func serverPack(confidential string) rootnode.RunConfig {
 	return rootnode.RunConfig{
-		Entrypoint: []string{"perl", "-e", serverScript},
-		Expose:     []rootnode.Port{{Port: publicPort, Proto: "tcp", Public: true}, {Port: privatePort, Proto: "tcp"}},
-		Settings:   run.Settings{Confidential: confidential, Volumes: []run.Volume{{Path: "/data", Bytes: 1 << 30}}},
+		Entrypoint:   []string{"perl", "-e", serverScript},
+		Expose:       []rootnode.Port{{Port: publicPort, Proto: "tcp", Public: true}, {Port: privatePort, Proto: "tcp"}},
+		Confidential: confidential, Volumes: []run.Volume{{Path: "/data", Bytes: 1 << 30}},
 	}
 }
 

@@ -71,8 +71,8 @@ func newSite(t *testing.T, cfg rootnode.RunConfig) *site {
 	s.Must(err)
 	s.roots = custody.Roots{rawPack, rawBase}
 	id, raws, err := s.Author.Create(appspec.Spec{
-		Policy:   appspec.Policy{Name: "app", Replicas: 2, Operators: []stmt.Key{custodytest.Key("n1")}, Grant: custody.NewGrant(grantTime, true)},
-		Settings: appspec.Settings{Pack: packID.String()},
+		Name: "app", Replicas: 2, Operators: []stmt.Key{custodytest.Key("n1")}, Grant: custody.NewGrant(grantTime, true),
+		Pack: packID.String(),
 	})
 	s.Apply(raws, err)
 	s.Instance = id

@@ -12,7 +12,7 @@ import (
 func TestConfidentialGuestAdmitsOnlyPeersThatNoHostCanPoseAs(t *testing.T) {
 	w := newWorld(t)
 	create := func(name string, grant *appspec.Grant) string {
-		id, raws, err := w.olga.Create(appspec.Spec{Policy: appspec.Policy{Name: name, Replicas: 1, Grant: grant}})
+		id, raws, err := w.olga.Create(appspec.Spec{Name: name, Replicas: 1, Grant: grant})
 		w.publishAll(raws, err)
 		return id
 	}
@@ -44,7 +44,7 @@ func TestConfidentialGuestAdmitsOnlyPeersThatNoHostCanPoseAs(t *testing.T) {
 func TestConfidentialGuestLogsEachRefusedInstanceOnce(t *testing.T) {
 	w := newWorld(t)
 	create := func(name string, grant *appspec.Grant) string {
-		id, raws, err := w.olga.Create(appspec.Spec{Policy: appspec.Policy{Name: name, Replicas: 1, Grant: grant}})
+		id, raws, err := w.olga.Create(appspec.Spec{Name: name, Replicas: 1, Grant: grant})
 		w.publishAll(raws, err)
 		return id
 	}

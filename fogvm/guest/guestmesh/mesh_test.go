@@ -207,7 +207,7 @@ func TestIdentityIsPinned(t *testing.T) {
 	if b := boot(t, dir, w.config()); b.err != nil {
 		t.Fatal(b.err)
 	}
-	other, raws, err := w.olga.Create(appspec.Spec{Policy: appspec.Policy{Name: "db"}})
+	other, raws, err := w.olga.Create(appspec.Spec{Name: "db"})
 	w.publishAll(raws, err)
 	for _, tt := range []struct {
 		what   string

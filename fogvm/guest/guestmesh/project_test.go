@@ -28,7 +28,7 @@ func TestNamesOfAProject(t *testing.T) {
 	ask := b.serveNames()
 	var db string
 	for _, name := range []string{"my-db", "blog-my-db", "shop-my-db"} {
-		id, raws, err := w.olga.Create(appspec.Spec{Policy: appspec.Policy{Name: name, Replicas: 2}})
+		id, raws, err := w.olga.Create(appspec.Spec{Name: name, Replicas: 2})
 		w.publishAll(raws, err)
 		db = id
 	}

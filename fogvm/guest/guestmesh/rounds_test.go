@@ -29,7 +29,7 @@ func history(w *world) (states [][][]byte) {
 	then()
 	w.publishAll(w.olga.RemoveDevice(pub("laptop")))
 	then()
-	id, raws, err := w.olga.Create(appspec.Spec{Policy: appspec.Policy{Name: "db", Replicas: 1}})
+	id, raws, err := w.olga.Create(appspec.Spec{Name: "db", Replicas: 1})
 	w.publishAll(raws, err)
 	w.claim("two", crdt.Claim{Instance: id, MeshKey: encodeKey(meshKey("guest-db"))})
 	then()
@@ -161,7 +161,7 @@ func TestCostOfRounds(t *testing.T) {
 		var claims []crdt.Claim
 		var ids []string
 		for i := range instances {
-			id, raws, err := w.olga.Create(appspec.Spec{Policy: appspec.Policy{Name: fmt.Sprint("big", i), Replicas: 32}})
+			id, raws, err := w.olga.Create(appspec.Spec{Name: fmt.Sprint("big", i), Replicas: 32})
 			w.publishAll(raws, err)
 			ids = append(ids, id)
 			for slot := range 32 {

@@ -28,7 +28,7 @@ func TestPeersFollowTheSwarm(t *testing.T) {
 		}, "laptop=laptop phone=phone app/1=guest-two"},
 		{"the laptop is removed", func(w *world) { w.publishAll(w.olga.RemoveDevice(pub("laptop"))) }, "app/1=guest-two"},
 		{"another instance", func(w *world) {
-			id, raws, err := w.olga.Create(appspec.Spec{Policy: appspec.Policy{Name: "db", Replicas: 1}})
+			id, raws, err := w.olga.Create(appspec.Spec{Name: "db", Replicas: 1})
 			w.publishAll(raws, err)
 			w.claim("three", crdt.Claim{Instance: id, MeshKey: encodeKey(meshKey("guest-three"))})
 		}, ""}, // order depends on the instance's ID: compared below

@@ -65,7 +65,7 @@ func newWorld(t *testing.T) *world {
 		w.member(stmt.MemberBody{Key: pub(name), Role: stmt.RoleOwner})
 	}
 	w.olga = w.author("olga")
-	id, raws, err := w.olga.Create(appspec.Spec{Policy: appspec.Policy{Name: "app", Replicas: 2}})
+	id, raws, err := w.olga.Create(appspec.Spec{Name: "app", Replicas: 2})
 	w.publishAll(raws, err)
 	w.id = id
 	w.publishAll(w.olga.SetDevice(crdt.Device{Key: pub("laptop"), Name: "laptop", MeshKey: meshKey("laptop")}))

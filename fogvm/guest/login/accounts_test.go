@@ -8,7 +8,6 @@ import (
 	"pgregory.net/rapid"
 
 	"github.com/formthefog/formation/fogvm/guestwire"
-	"github.com/formthefog/formation/store/run"
 )
 
 func baseAccounts() Accounts {
@@ -141,16 +140,16 @@ func TestEntrypointAccount(t *testing.T) {
 		want string
 	}{
 		{guestwire.Config{}, "root 0:0 [] /root"},
-		{guestwire.Config{Settings: run.Settings{User: "postgres"}}, "postgres 104:110 [109] /var/lib/postgresql"},
+		{guestwire.Config{User: "postgres"}, "postgres 104:110 [109] /var/lib/postgresql"},
 		{guestwire.Config{EntrypointUser: "postgres"}, "postgres 104:110 [109] /var/lib/postgresql"},
-		{guestwire.Config{Settings: run.Settings{User: "1000:110"}, EntrypointUser: "postgres"}, "1000 1000:110 [] /"},
+		{guestwire.Config{User: "1000:110", EntrypointUser: "postgres"}, "1000 1000:110 [] /"},
 	} {
 		acc, err := a.EntrypointAccount(c.cfg)
 		if got := fmt.Sprintf("%s %d:%d %v %s", acc.Name, acc.UID, acc.GID, acc.Groups, acc.Home); err != nil || got != c.want {
 			t.Errorf("%+v: %s, %v; want %s", c.cfg, got, err, c.want)
 		}
 	}
-	if _, err := a.EntrypointAccount(guestwire.Config{Settings: run.Settings{User: "gone"}}); err == nil {
+	if _, err := a.EntrypointAccount(guestwire.Config{User: "gone"}); err == nil {
 		t.Error("a user without an account was accepted for the entrypoint")
 	}
 }

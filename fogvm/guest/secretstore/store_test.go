@@ -108,7 +108,7 @@ func TestBundledVariablesChangeWhole(t *testing.T) {
 	}
 	old, next := bundle(map[string]string{"A": "old", "EMPTY": "", "discovery.type": "two\nlines"}), bundle(map[string]string{"A": "new"})
 	v := &Store{Dir: t.TempDir()}
-	check(t, v.SetReader(login.Account{UID: os.Getuid(), GID: os.Getgid()}, FileMode(guestwire.Config{Settings: run.Settings{Image: "postgres"}})))
+	check(t, v.SetReader(login.Account{UID: os.Getuid(), GID: os.Getgid()}, FileMode(guestwire.Config{Image: "postgres"})))
 	const before = "A=old,EMPTY=,discovery.type=two\nlines"
 	for n, step := range []struct {
 		secrets []guestwire.Secret

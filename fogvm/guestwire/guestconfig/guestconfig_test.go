@@ -16,9 +16,9 @@ import (
 // While volumes are being restored, no program of the pack runs that could initialise them.
 func TestNothingRunsWhileVolumesAreAwaited(t *testing.T) {
 	spec := &appspec.Spec{
-		ID:     "id",
-		Policy: appspec.Policy{Name: "db"},
-		Env:    map[string]string{guestwire.VolumesVariable: guestwire.VolumesAwaited, guestwire.VolumesCommand: "form restore 'my db'"},
+		ID:   "id",
+		Name: "db",
+		Env:  map[string]string{guestwire.VolumesVariable: guestwire.VolumesAwaited, guestwire.VolumesCommand: "form restore 'my db'"},
 	}
 	root := &rootnode.Root{Run: rootnode.RunConfig{Entrypoint: []string{"postgres"}, Init: guestwire.InitSystemd}}
 	g := guestConfig(spec, root, 0)
@@ -40,7 +40,7 @@ func TestNothingRunsWhileSecretsAreMissing(t *testing.T) {
 		"set: DB, the variables from its compose file": {"DB", run.VariablesSecret(0), run.VariablesSecret(1)},
 		"form start db": {appspec.UnknownSecrets},
 	} {
-		g := guestConfig(&appspec.Spec{Policy: appspec.Policy{Name: "db"}, Orders: appspec.Orders{HeldFor: names}}, root, 0)
+		g := guestConfig(&appspec.Spec{Name: "db", HeldFor: names}, root, 0)
 		if len(g.Entrypoint) > 0 || g.Health != nil || g.Init != guestwire.InitAgent || g.Hold == nil || g.Hold.Code != codes.Held || !strings.Contains(g.Hold.Reason, says) {
 			t.Errorf("held for %v: the guest gets %+v with the hold %+v; want no program, and %q", names, g, g.Hold, says)
 		} else if got := codes.FromText(g.Hold.Reason).Code; got != codes.Held {
@@ -52,7 +52,7 @@ func TestNothingRunsWhileSecretsAreMissing(t *testing.T) {
 // Every setting of a pack reaches the guest. A new field must be passed on, or be listed here with
 // a reason.
 func TestPackArrivesInTheGuest(t *testing.T) {
-	spec := &appspec.Spec{ID: "id", Policy: appspec.Policy{Name: "shop", SSHKeys: []string{"ssh-ed25519 OWNER"}}}
+	spec := &appspec.Spec{ID: "id", Name: "shop", SSHKeys: []string{"ssh-ed25519 OWNER"}}
 	convert := func(c rootnode.RunConfig) guestwire.Config {
 		return guestConfig(spec, &rootnode.Root{Name: "web", Run: c}, 1)
 	}
@@ -66,27 +66,27 @@ func TestPackArrivesInTheGuest(t *testing.T) {
 		Expose:  []rootnode.Port{{Port: 443, Proto: "tcp", Public: true, Sticky: true}},
 		Health:  &rootnode.Health{Kind: "http", Port: 443, Path: "/up", Host: "shop", Interval: 1000, Timeout: 1000, Retries: 3},
 		Restart: "never", Init: "agent", Partition: "fence", Replicas: 3, GPU: []rootnode.GPU{{Model: "H100", Count: 1}},
-		Labels: []rootnode.EnvVar{{Key: "version", Value: "1.2"}, {Key: rootnode.ImagePortsLabel + "web", Value: "80 443"}}, Settings: run.Settings{User: "alice:adm", Volumes: []run.Volume{{Path: "/data", Bytes: 1 << 30}}, StopSignal: "SIGINT"},
+		Labels: []rootnode.EnvVar{{Key: "version", Value: "1.2"}, {Key: rootnode.ImagePortsLabel + "web", Value: "80 443"}}, User: "alice:adm", Volumes: []run.Volume{{Path: "/data", Bytes: 1 << 30}}, StopSignal: "SIGINT",
 	}
 	all.Fence = fence.Written{Egress: fence.None, Isolated: true, Lifetime: 60}
 	all.Sleep = 600
 	all.Replicate = run.Replication{Mode: run.ReplicateSync, Copies: 2}
-	command := rootnode.RunConfig{Health: &rootnode.Health{Kind: "cmd", Command: []string{"true"}}}
-	command.Settings = run.Settings{
-		Image: "web:1", StartPeriod: 5, Project: "shop", Aliases: []run.Alias{{Name: "pg", Instance: "shop-db"}},
-		Hosts: []run.Host{{Name: "old", Address: "10.1.2.3"}}, Jobs: []run.Job{{Name: "a", Cron: "@daily", Zone: "UTC", Command: []string{"a"}, Timeout: 1}},
-		Sysctls: []run.Sysctl{{Name: "vm.swappiness", Value: "1"}},
-		Mounts:  []run.Mount{{Kind: run.MountCopy, Path: "/a", Source: "/b", ReadOnly: true, UID: 1, GID: 2, Mode: 0o400, Bytes: 3, Parts: 2, Flags: "noexec"}},
-		Ulimits: []run.Ulimit{{Name: "nofile", Soft: 1, Hard: 2}}, Groups: []string{"adm"}, Ephemeral: []string{"/cache"},
-		StopHooks: []run.Hook{{Command: []string{"save"}, Env: []string{"A=b"}, User: "root", Workdir: "/w"}},
-		Data: run.Data{
-			Seeds: []run.Seed{{
-				Place: run.Place{Volume: "/v", Sub: "s"}, Name: "./n", Target: "/t", File: true, Missing: true, Source: "/s",
-				Secrets: []run.SecretFile{{Path: "p", Source: "s", Parts: 2}}, Carry: []run.Carry{{From: "/f", Edited: []string{"e"}, Compared: true}},
-			}},
-			Views: []run.View{{Place: run.Place{Volume: "/v", Sub: "s"}, Path: "/p", File: true, ReadOnly: true}}, Hidden: []string{"/v"}, NoCopy: []string{"/p"},
-		},
-	}
+	command := rootnode.RunConfig{Health: &rootnode.Health{Kind: "cmd", Command: []string{"true"}},
+		Settings: run.Settings{
+			Image: "web:1", StartPeriod: 5, Project: "shop", Aliases: []run.Alias{{Name: "pg", Instance: "shop-db"}},
+			Hosts: []run.Host{{Name: "old", Address: "10.1.2.3"}}, Jobs: []run.Job{{Name: "a", Cron: "@daily", Zone: "UTC", Command: []string{"a"}, Timeout: 1}},
+			Sysctls: []run.Sysctl{{Name: "vm.swappiness", Value: "1"}},
+			Mounts:  []run.Mount{{Kind: run.MountCopy, Path: "/a", Source: "/b", ReadOnly: true, UID: 1, GID: 2, Mode: 0o400, Bytes: 3, Parts: 2, Flags: "noexec"}},
+			Ulimits: []run.Ulimit{{Name: "nofile", Soft: 1, Hard: 2}}, Groups: []string{"adm"}, Ephemeral: []string{"/cache"},
+			StopHooks: []run.Hook{{Command: []string{"save"}, Env: []string{"A=b"}, User: "root", Workdir: "/w"}},
+			Data: run.Data{
+				Seeds: []run.Seed{{
+					Volume: "/v", Sub: "s", Name: "./n", Target: "/t", File: true, Missing: true, Source: "/s",
+					Secrets: []run.SecretFile{{Path: "p", Source: "s", Parts: 2}}, Carry: []run.Carry{{From: "/f", Edited: []string{"e"}, Compared: true}},
+				}},
+				Views: []run.View{{Volume: "/v", Sub: "s", Path: "/p", File: true, ReadOnly: true}}, Hidden: []string{"/v"}, NoCopy: []string{"/p"},
+			},
+		}}
 	runtest.FillScalars(&command.Settings)
 	runtest.CheckCarried(t, runtest.Exceptions{
 		"VCPU":            "the owner's spec has the size",

@@ -18,9 +18,9 @@ func TestServicesArriveInTheGuest(t *testing.T) {
 		{Name: "web", Layers: []int{0, 1}, Network: "init", DependsOn: []run.Dependency{{Service: "init", After: run.AfterCompletion}}},
 	}
 	spec := &appspec.Spec{
-		Policy:   appspec.Policy{Name: "shop-web"},
-		Settings: appspec.Settings{Expose: []string{"80/tcp"}},
-		Env:      map[string]string{names.ServicesVariable: "web:init,web", guestwire.StoppedVariable: "web"},
+		Name:   "shop-web",
+		Expose: []string{"80/tcp"},
+		Env:    map[string]string{names.ServicesVariable: "web:init,web", guestwire.StoppedVariable: "web"},
 	}
 	var got []string
 	for _, s := range guestConfig(spec, root, 0).Services {
@@ -33,7 +33,7 @@ func TestServicesArriveInTheGuest(t *testing.T) {
 	if s := guestConfig(spec, root, 0).Services; s[0].Folder != "" || s[1].Folder != "site" {
 		t.Errorf("the folders are %q and %q, want only site", s[0].Folder, s[1].Folder)
 	}
-	if g := guestConfig(&appspec.Spec{Orders: appspec.Orders{HeldFor: []string{"key"}}}, root, 0); len(g.Services) > 0 {
+	if g := guestConfig(&appspec.Spec{HeldFor: []string{"key"}}, root, 0); len(g.Services) > 0 {
 		t.Error("the services of a held instance run")
 	}
 	task, _ := reduceForTask(&appspec.Spec{Env: map[string]string{guestwire.TaskVariable: guestwire.Task{ID: "a", Source: "b"}.String(), serviceVariable: "init"}}, root)

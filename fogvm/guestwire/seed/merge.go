@@ -84,7 +84,7 @@ func (m *merge) stat(rel string) (found, error) {
 		case err != nil:
 			return found{}, err
 		case at == len(rel):
-			return found{entry: entry{Kind: kindOf(info)}, info: info}, nil
+			return found{Kind: kindOf(info), info: info}, nil
 		case !info.IsDir():
 			return found{blocker: rel[:at]}, nil
 		}

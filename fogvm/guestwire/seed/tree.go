@@ -59,7 +59,7 @@ type item struct {
 }
 
 func newItem(content []byte) item {
-	return item{entry: entry{Kind: file, Sum: hashText(string(content))}, content: content}
+	return item{Kind: file, Sum: hashText(string(content)), content: content}
 }
 
 func readEntry(name string, info fs.FileInfo) (entry, error) {

@@ -276,7 +276,7 @@ func FuzzRecord(f *testing.F) {
 		f.Add(line[9 : len(line)-1])
 	}
 	f.Fuzz(func(t *testing.T, body []byte) {
-		s := &search{Query: Query{Address: netip.MustParseAddr("192.0.2.7"), Port: 22}, to: 1 << 32, matches: map[matchKey]*match{}}
+		s := &search{Address: netip.MustParseAddr("192.0.2.7"), Port: 22, to: 1 << 32, matches: map[matchKey]*match{}}
 		if r, err := parseRecord(fmt.Appendf(nil, "%08x %s", crc32.ChecksumIEEE(body), body), s.overlaps); err == nil {
 			s.searchRecord(r)
 			s.result()

@@ -46,12 +46,12 @@ func Program(path, content string) Entry { return File(path, content).WithMode(0
 
 // Dir returns a folder with mode 0755.
 func Dir(path string) Entry {
-	return Entry{Header: tar.Header{Typeflag: tar.TypeDir, Name: path, Mode: 0o755}}
+	return Entry{Typeflag: tar.TypeDir, Name: path, Mode: 0o755}
 }
 
 // Symlink returns a symbolic link at path.
 func Symlink(path, target string) Entry {
-	return Entry{Header: tar.Header{Typeflag: tar.TypeSymlink, Name: path, Linkname: target, Mode: 0o777}}
+	return Entry{Typeflag: tar.TypeSymlink, Name: path, Linkname: target, Mode: 0o777}
 }
 
 // WithMode returns the entry with another mode, written as for chmod.

@@ -183,11 +183,9 @@ func (f *fake) create(owner ed25519.PrivateKey) (*crdt.Author, string) {
 		f.t.Fatal(err)
 	}
 	id, raws, err := a.Create(appspec.Spec{
-		Policy: appspec.Policy{Name: "web", Replicas: 2},
-		Settings: appspec.Settings{
-			Pack: "bafyreigdyrzt5sfp7udm7hu76uh7y26nf3efuylqabf3oclgtqy55fbzdi", VCPU: 1, MemoryBytes: 512 << 20, DiskBytes: 5 << 30,
-		},
-		Orders: appspec.Orders{Phase: appspec.PhaseRunning},
+		Name: "web", Replicas: 2,
+		Pack: "bafyreigdyrzt5sfp7udm7hu76uh7y26nf3efuylqabf3oclgtqy55fbzdi", VCPU: 1, MemoryBytes: 512 << 20, DiskBytes: 5 << 30,
+		Phase: appspec.PhaseRunning,
 	})
 	if err != nil {
 		f.t.Fatal(err)
@@ -257,7 +255,7 @@ func TestInstanceJSONIsTheContract(t *testing.T) {
 func TestReplicasOfDeadNodes(t *testing.T) {
 	f, _, _ := serve(t, Caller{})
 	_, id := f.create(key(1))
-	s := &server{Config: Config{State: f, Placement: deadly{f, stmt.KeyOf(key(11))}}}
+	s := &server{State: f, Placement: deadly{f, stmt.KeyOf(key(11))}}
 	f.claim(key(11), crdt.Claim{Instance: id, Slot: 0, Generation: 1, Phase: crdt.ClaimRunning, Ready: true, StartedAt: 1700000000})
 	spec, _ := f.View().Instance(id)
 	got := s.visibleReplicas(f.View(), spec)

@@ -131,7 +131,7 @@ func (s *server) handleEraseVolumes(r *http.Request) (any, error) {
 		if err := s.Eraser.EraseVolumes(r.Context(), caller.Owner, id); err != nil {
 			return nil, err
 		}
-		deleted := appspec.Spec{ID: id[:max(strings.LastIndexByte(id, '-'), 0)], Owner: caller.Owner, Policy: appspec.Policy{Name: v.Name}}
+		deleted := appspec.Spec{ID: id[:max(strings.LastIndexByte(id, '-'), 0)], Owner: caller.Owner, Name: v.Name}
 		s.OnUse(Use{Caller: caller, Instance: deleted, Slot: v.Slot, Kind: UseErase, Action: "erase the volumes and checkpoints of the deleted"})
 		return v, nil
 	}

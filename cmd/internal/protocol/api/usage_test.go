@@ -29,7 +29,7 @@ func TestASessionReadsOnlyItsOwnersUsage(t *testing.T) {
 		{Caller{Local: true}, "from=-1", http.StatusBadRequest, stmt.Key{}},
 	} {
 		var asked stmt.Key
-		serve := usageRoute(&server{Config: Config{Usage: struct{ Usage }{}}}, func(_ Usage, _ context.Context, o UsageOptions) (int, error) {
+		serve := usageRoute(&server{Usage: struct{ Usage }{}}, func(_ Usage, _ context.Context, o UsageOptions) (int, error) {
 			asked = o.Owner
 			return 0, nil
 		})

@@ -99,11 +99,7 @@ func newWorld(t testing.TB) *world {
 	w.author, err = authors.New(ownerKey, network, nil)
 	w.must(err)
 	var raws [][]byte
-	w.id, raws, err = w.author.Create(appspec.Spec{
-		Policy:   appspec.Policy{Name: "web", Replicas: 1},
-		Settings: appspec.Settings{Pack: w.pack},
-		Env:      map[string]string{"MODE": "shown only in the file"},
-	})
+	w.id, raws, err = w.author.Create(appspec.Spec{Name: "web", Replicas: 1, Pack: w.pack, Env: map[string]string{"MODE": "shown only in the file"}})
 	w.apply(raws, err)
 	return w
 }
@@ -182,7 +178,7 @@ func TestAChainNamesADelegateAndFollowsAVouch(t *testing.T) {
 
 func TestAChainHasNoOtherInstanceAndNoSecret(t *testing.T) {
 	w := newWorld(t)
-	_, raws, err := w.author.Create(appspec.Spec{Policy: appspec.Policy{Name: "payroll", Replicas: 1}, Settings: appspec.Settings{Pack: w.pack}})
+	_, raws, err := w.author.Create(appspec.Spec{Name: "payroll", Replicas: 1, Pack: w.pack})
 	w.apply(raws, err)
 	w.apply(w.author.SetSecret(w.id, crdt.Secret{Name: "STRIPE_KEY", Box: []byte("box"), Sum: [32]byte{1}}))
 	if data := w.encode(); bytes.Contains(data, []byte("payroll")) || bytes.Contains(data, []byte("STRIPE_KEY")) {

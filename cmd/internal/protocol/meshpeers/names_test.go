@@ -66,7 +66,7 @@ func TestAddressesInNames(t *testing.T) {
 	s := spaceOf(t)
 	w := &swarm{claims: map[string][]crdt.Claim{}, rank: map[stmt.Key]uint64{node(1): 2, node(2): 1}, specs: []appspec.Spec{{
 		ID: "a", Owner: owner,
-		Policy: appspec.Policy{Name: "app", Replicas: 2},
+		Name: "app", Replicas: 2,
 	}}}
 	one := w.claim("a", 0, 1)
 	one.Address, one.Address6 = s.Candidate4(party(one).Identity(), 3).String(), "fd00::bad"
@@ -99,7 +99,7 @@ func TestReplicaDies(t *testing.T) {
 	s := spaceOf(t)
 	w := &swarm{claims: map[string][]crdt.Claim{}, rank: map[stmt.Key]uint64{}, specs: []appspec.Spec{{
 		ID: "a", Owner: owner,
-		Policy: appspec.Policy{Name: "app", Replicas: 2},
+		Name: "app", Replicas: 2,
 	}}}
 	w.claim("a", 0, 1)
 	w.claim("a", 1, 2)
@@ -140,7 +140,7 @@ func BenchmarkNamesOfTenThousand(b *testing.B) {
 	w := &swarm{claims: map[string][]crdt.Claim{}, rank: map[stmt.Key]uint64{}}
 	for i := range 10_000 {
 		id := fmt.Sprintf("instance%d", i)
-		w.specs = append(w.specs, appspec.Spec{ID: id, Owner: stmt.Key{'o', byte(i % 50)}, Policy: appspec.Policy{Name: strings.ToLower(id), Replicas: 2}})
+		w.specs = append(w.specs, appspec.Spec{ID: id, Owner: stmt.Key{'o', byte(i % 50)}, Name: strings.ToLower(id), Replicas: 2})
 		for slot := range 2 {
 			c := w.claim(id, slot, byte(i+slot))
 			c.Owner, c.Address = w.specs[i].Owner, s.Candidate4(party(c).Identity(), 0).String()

@@ -31,7 +31,7 @@ func (w *world) Root() stmt.Key                 { return stmt.Key{9} }
 func (w *world) Rank(k stmt.Key) uint64         { return w.rank[k] }
 func (w *world) Claims(string) []crdt.Claim     { return w.claims }
 func (w *world) Instances() []appspec.Spec {
-	return []appspec.Spec{{ID: "app", Owner: stmt.Key{8}, Policy: appspec.Policy{Replicas: 64}}}
+	return []appspec.Spec{{ID: "app", Owner: stmt.Key{8}, Replicas: 64}}
 }
 func (w *world) IsMember(stmt.Key, stmt.Role) bool   { return true }
 func (w *world) Revoked(stmt.Key) bool               { return false }

@@ -44,7 +44,7 @@ func TestANodeKeepsThePackOfAnInstanceUntilAHostHasIt(t *testing.T) {
 			defer func() { must(node.Close()) }()
 			author, err := authors.New(key, network, nil)
 			must(err)
-			id, raws, err := author.Create(appspec.Spec{Policy: appspec.Policy{Name: "web"}, Settings: appspec.Settings{Pack: pack}})
+			id, raws, err := author.Create(appspec.Spec{Name: "web", Pack: pack})
 			must(err)
 			_, err = node.Submit(t.Context(), raws...)
 			must(err)

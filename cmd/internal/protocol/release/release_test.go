@@ -21,7 +21,7 @@ import (
 // A new field of appspec.Settings must pass this test.
 func TestEverySettingIsSignedShownAndUndone(t *testing.T) {
 	const pack = "bafyreigdyrzt5sfp7udm7hu76uh7y26nf3efuylqabf3oclgtqy55fbzdi"
-	before := appspec.Spec{Settings: appspec.Settings{Pack: pack, MemoryBytes: 1 << 30}, Orders: appspec.Orders{Phase: appspec.PhaseRunning}}
+	before := appspec.Spec{Pack: pack, MemoryBytes: 1 << 30, Phase: appspec.PhaseRunning}
 	samples := map[string]any{
 		"Pack":        "bafyreiga2o5b2veasi7upx4pb7ilozfu3vchetin6gqavqbi3ea64jpaum",
 		"Reservation": appspec.Reservation{Bytes: 1 << 29, Of: 1 << 30},
@@ -68,13 +68,13 @@ func TestEverySettingIsSignedShownAndUndone(t *testing.T) {
 func TestApplyingAReleaseKeepsPolicyAndOrders(t *testing.T) {
 	spec := func(release, rest string) appspec.Spec {
 		return appspec.Spec{
-			Settings: appspec.Settings{Pack: release, Disk: release + ".0"},
-			Policy:   appspec.Policy{Region: rest},
-			Orders:   appspec.Orders{HeldFor: []string{rest}},
-			Env:      map[string]string{release: "1", "FORM_STOPPED": rest},
-			Labels:   map[string]string{"formd.volumes": release, "formd.passwords": rest, "formd.jobs": "run"},
-			Jobs:     map[string]appspec.Job{"of-" + release: {FromPack: true}, rest: {}},
-			Domains:  []string{rest + ".added.test", release + ".test file"},
+			Pack: release, Disk: release + ".0",
+			Region:  rest,
+			HeldFor: []string{rest},
+			Env:     map[string]string{release: "1", "FORM_STOPPED": rest},
+			Labels:  map[string]string{"formd.volumes": release, "formd.passwords": rest, "formd.jobs": "run"},
+			Jobs:    map[string]appspec.Job{"of-" + release: {FromPack: true}, rest: {}},
+			Domains: []string{rest + ".added.test", release + ".test file"},
 		}
 	}
 	got := spec("new", "new")
@@ -133,7 +133,7 @@ func TestHistoryHasRisingNumbersAndEndsWithTheSpec(t *testing.T) {
 	}
 	records := []crdt.Record{record(owner, 1, "a"), record(owner, 2, "b"), record(ci, 2, "at-once"), record(ci, 1<<30, "forged")}
 	got := ""
-	h := ReadHistory(records, appspec.Spec{Owner: owner, Generation: 4, Settings: appspec.Settings{Pack: "merged"}}, nil)
+	h := ReadHistory(records, appspec.Spec{Owner: owner, Generation: 4, Pack: "merged"}, nil)
 	if at := h.FindPrevious(nil); at != 0 {
 		t.Errorf("a rollback leads to index %d, and not before the releases that have merged", at)
 	}
@@ -146,7 +146,7 @@ func TestHistoryHasRisingNumbersAndEndsWithTheSpec(t *testing.T) {
 }
 
 func TestAReleaseWithTwoRecordsCountsOnceInEitherOrder(t *testing.T) {
-	spec := appspec.Spec{Settings: appspec.Settings{Pack: "a"}}
+	spec := appspec.Spec{Pack: "a"}
 	shipped, standIn := crdt.Record{Number: 1, Verb: "ship", Spec: spec}, crdt.Record{Number: 1, Spec: spec}
 	for _, records := range [][]crdt.Record{{shipped, standIn}, {standIn, shipped}} {
 		if h := ReadHistory(records, spec, nil); len(h) != 1 || h[0].Verb != "ship" {
@@ -180,7 +180,7 @@ func TestNodesKeepEarlierPacksAndThoseOfRecentDeletions(t *testing.T) {
 	}
 	au, err := authors.New(key, network, nil)
 	must(err)
-	id, raws, err := au.Create(appspec.Spec{Policy: appspec.Policy{Name: "web"}, Settings: appspec.Settings{Pack: second}})
+	id, raws, err := au.Create(appspec.Spec{Name: "web", Pack: second})
 	submit(raws, err)
 	submit(au.SignRecord(crdt.Record{Number: 1, Spec: appspec.Spec{ID: id, Settings: appspec.Settings{Pack: first}}}))
 	expect(now)

@@ -117,11 +117,7 @@ type world struct{ specs []appspec.Spec }
 func (w *world) instances() []appspec.Spec { return w.specs }
 
 func (w *world) add(id, name string, owner int, expose string) {
-	w.specs = append(w.specs, appspec.Spec{
-		ID: id, Owner: key('o', owner),
-		Policy:   appspec.Policy{Name: name},
-		Settings: appspec.Settings{Expose: strings.Split(expose, ", ")},
-	})
+	w.specs = append(w.specs, appspec.Spec{ID: id, Owner: key('o', owner), Name: name, Expose: strings.Split(expose, ", ")})
 }
 
 func key(kind byte, n int) stmt.Key { return stmt.Key{kind, byte(n)} }

@@ -79,9 +79,9 @@ func (w *stateWorld) createInstances(n int) (raws [][]byte, ids []string, err er
 		held := crdt.NewState(w.net, stmt.Key{}, crdt.NewModel())
 		for i := range statePerOwner {
 			id, made, err := a.Create(appspec.Spec{
-				Policy:   appspec.Policy{Name: fmt.Sprintf("app-%d", i), Replicas: 3},
-				Settings: appspec.Settings{Pack: benchPackCID, VCPU: 2, MemoryBytes: 1 << 30, DiskBytes: 5 << 30, Expose: []string{"8080/tcp"}},
-				Env:      map[string]string{"PORT": "8080", "MODE": "production"},
+				Name: fmt.Sprintf("app-%d", i), Replicas: 3,
+				Pack: benchPackCID, VCPU: 2, MemoryBytes: 1 << 30, DiskBytes: 5 << 30, Expose: []string{"8080/tcp"},
+				Env: map[string]string{"PORT": "8080", "MODE": "production"},
 			})
 			if err != nil {
 				return nil, nil, err

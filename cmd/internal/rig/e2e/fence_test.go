@@ -79,7 +79,7 @@ const (
 )
 
 func (f *fleet) watchTicks() *tickWatch {
-	w := &tickWatch{Ticks: proc.Ticks{Pause: tickPause}, end: make(chan struct{}), ended: make(chan struct{})}
+	w := &tickWatch{Pause: tickPause, end: make(chan struct{}), ended: make(chan struct{})}
 	tick := time.NewTicker(tickEvery)
 	go func() {
 		defer close(w.ended)

@@ -85,11 +85,9 @@ func newWorld(t testing.TB, confidential string, simulates bool) *World {
 func (w *World) Create(name, pack string) string {
 	hosts := []stmt.Key{Key("n1"), Key("n2"), Key("n3")}
 	id, raws, err := w.Author.Create(appspec.Spec{
-		Policy: appspec.Policy{
-			Name: name, Replicas: 2, Operators: hosts, Voters: hosts, Replicate: appspec.ReplicateSync,
-			Grant: custody.NewGrant(1_800_000_000, w.simulates),
-		},
-		Settings: appspec.Settings{Pack: pack},
+		Name: name, Replicas: 2, Operators: hosts, Voters: hosts, Replicate: appspec.ReplicateSync,
+		Grant: custody.NewGrant(1_800_000_000, w.simulates),
+		Pack:  pack,
 	})
 	w.Apply(raws, err)
 	return id

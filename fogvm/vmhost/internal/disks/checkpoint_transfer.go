@@ -107,7 +107,7 @@ func (s *Store) ReceiveCheckpoint(ctx context.Context, id, name, why string, r i
 		return err
 	}
 	defer func() { err = errors.Join(err, os.RemoveAll(part)) }()
-	if err := saveNewNote(part, checkpointNote{Checkpoint: Checkpoint{VM: id, Name: name, Made: s.Now().UTC(), Why: why}}); err != nil {
+	if err := saveNewNote(part, checkpointNote{VM: id, Name: name, Made: s.Now().UTC(), Why: why}); err != nil {
 		return err
 	}
 	release() // the holder of the lock may be waiting for room

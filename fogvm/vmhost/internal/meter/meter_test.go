@@ -32,7 +32,7 @@ func TestTimesCountOnlyInTheirStateAndCountersNeverFall(t *testing.T) {
 			step()
 			<-time.After(time.Second)
 		}
-		want := Reading{Run: m.reading.Run, Ended: true, Counters: Counters{CPU: 5, Sent: 10}, Running: 3 * time.Second, Ready: 2 * time.Second, MemoryByteSeconds: 500}
+		want := Reading{Run: m.reading.Run, Ended: true, CPU: 5, Sent: 10, Running: 3 * time.Second, Ready: 2 * time.Second, MemoryByteSeconds: 500}
 		if got := m.Reading(); got != want {
 			t.Errorf("the reading is %+v", got)
 		}

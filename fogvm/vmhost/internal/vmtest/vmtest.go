@@ -13,7 +13,6 @@ import (
 	"github.com/formthefog/formation/fogvm/guestwire"
 	"github.com/formthefog/formation/fogvm/vmhost/vmspec"
 	"github.com/formthefog/formation/internal/testing/testtier"
-	"github.com/formthefog/formation/store/run"
 )
 
 const baseVariable = "FORMATION_VM_BASE"
@@ -66,7 +65,7 @@ while True:
 func AsImage(vm vmspec.VM, layers ...string) vmspec.VM {
 	base := filepath.Dir(vm.Kernel)
 	vm.Lowers, vm.Toolbox, vm.VCPU = append(layers, filepath.Join(base, "modules.sqfs"), filepath.Join(base, "rootfs.sqfs")), 2, 1
-	vm.Guest = guestwire.Config{Hostname: "web", Name: "web", Settings: run.Settings{Image: "web:1"}}
+	vm.Guest = guestwire.Config{Hostname: "web", Name: "web", Image: "web:1"}
 	return vm
 }
 

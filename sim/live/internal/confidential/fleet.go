@@ -169,11 +169,9 @@ func (f *Fleet) Ship(ctx context.Context, to *statesync.Replica) error {
 	}
 	first := f.world.NewPack("app", "a runtime with a hole", run.ConfidentialOn)
 	id, raws, err := author.Create(appspec.Spec{
-		Policy: appspec.Policy{
-			Name: "confidential", Replicas: f.cfg.Replicas, Operators: f.hostKeys(), Voters: f.voterKeys(),
-			Replicate: appspec.ReplicateSync, Grant: custody.NewGrant(grantTime, false),
-		},
-		Settings: appspec.Settings{Pack: first},
+		Name: "confidential", Replicas: f.cfg.Replicas, Operators: f.hostKeys(), Voters: f.voterKeys(),
+		Replicate: appspec.ReplicateSync, Grant: custody.NewGrant(grantTime, false),
+		Pack: first,
 	})
 	if err == nil {
 		_, err = to.Submit(ctx, raws...)

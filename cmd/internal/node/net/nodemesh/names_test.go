@@ -15,7 +15,6 @@ import (
 	"github.com/formthefog/formation/cmd/internal/protocol/meshpeers"
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/names"
-	"github.com/formthefog/formation/crdt/reach"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/internal/testing/testwait"
 	"github.com/formthefog/formation/wg"
@@ -88,7 +87,7 @@ func TestScopes(t *testing.T) {
 	}
 	me, other := nodetest.NewKey(t), nodetest.NewKey(t)
 	laptop := netip.MustParseAddr("fd00::1")
-	n.setBook(nil, stmt.KeyOf(me), []meshpeers.Peer{{Party: reach.Party{Owner: stmt.KeyOf(other)}, Address6: laptop}})
+	n.setBook(nil, stmt.KeyOf(me), []meshpeers.Peer{{Owner: stmt.KeyOf(other), Address6: laptop}})
 	for at, want := range map[netip.Addr]stmt.Key{laptop: stmt.KeyOf(other), netip.MustParseAddr("10.128.0.53"): stmt.KeyOf(me)} {
 		if got := n.scopeOfClient(at); got != names.Label(want) {
 			t.Errorf("client %s got the wrong scope %s", at, got)

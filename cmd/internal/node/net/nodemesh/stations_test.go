@@ -61,7 +61,7 @@ func newHosted(t *testing.T) *hosted {
 	}
 	t.Cleanup(func() { h.state.Close() })
 	olga := nodetest.NewAuthor(t, seedKey(9), network)
-	id, raws, err := olga.Create(appspec.Spec{Policy: appspec.Policy{Name: "app", Replicas: 3}})
+	id, raws, err := olga.Create(appspec.Spec{Name: "app", Replicas: 3})
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -32,11 +32,7 @@ func (w *world) MayRun(_ *appspec.Spec, node stmt.Key) bool { return node != key
 func key(kind byte, n int) stmt.Key { return stmt.Key{kind, byte(n)} }
 
 func (w *world) add(id, name string, owner int, expose string, nodes ...int) {
-	w.specs = append(w.specs, appspec.Spec{
-		ID: id, Owner: key('o', owner),
-		Policy:   appspec.Policy{Name: name, Replicas: 2},
-		Settings: appspec.Settings{Expose: strings.Split(expose, ", ")},
-	})
+	w.specs = append(w.specs, appspec.Spec{ID: id, Owner: key('o', owner), Name: name, Replicas: 2, Expose: strings.Split(expose, ", ")})
 	for slot, n := range nodes {
 		w.claims = append(w.claims, crdt.Claim{Node: key('n', n), Instance: id, Owner: key('o', owner), Slot: slot, Generation: 1, Ready: true})
 	}

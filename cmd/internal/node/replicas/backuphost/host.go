@@ -194,7 +194,7 @@ func (b *Host) Capture(ctx context.Context, r backupjobs.Replica, checkpoint, si
 		return out, err
 	}
 	m, lacks := b.describeReplica(r, c.Checkpoint)
-	out = backupjobs.Capture{Source: series.Source{Name: m.Name, Checkpoint: checkpoint, Birth: c.Birth}, Lacks: lacks, Close: c.Close}
+	out = backupjobs.Capture{Name: m.Name, Checkpoint: checkpoint, Birth: c.Birth, Lacks: lacks, Close: c.Close}
 	if m.DiskBytes > 0 {
 		out.Disks[series.SystemDisk] = c.Disk
 	}
@@ -217,7 +217,7 @@ func (b *Host) Capture(ctx context.Context, r backupjobs.Replica, checkpoint, si
 func (b *Host) captureSettings(ctx context.Context, r backupjobs.Replica, checkpoint string) (out backupjobs.Capture, err error) {
 	m, lacks := b.describeReplica(r, vmhost.Checkpoint{})
 	m.NoVolumes = true
-	out = backupjobs.Capture{Source: series.Source{Name: m.Name, Checkpoint: checkpoint}, Lacks: lacks, Close: func() error { return nil }}
+	out = backupjobs.Capture{Name: m.Name, Checkpoint: checkpoint, Lacks: lacks, Close: func() error { return nil }}
 	if out.Packs, err = b.listPacks(ctx, r.Spec.Owner, m.Pack); err == nil {
 		out.Manifest, err = m.Encode()
 	}

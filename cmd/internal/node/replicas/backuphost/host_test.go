@@ -21,7 +21,7 @@ func TestABackupWaitsOnlyForTheFirstStartOfARestoredVM(t *testing.T) {
 		"not restored":      {vmspec.Status{Phase: vmspec.Launching, Launches: 1}, false},
 	} {
 		tt.vm.HasVolumes = true
-		if why := whyBackupWaits(appspec.Spec{Policy: appspec.Policy{Replicas: 1}}, crdt.Claim{}, tt.vm, false, false); (why != "") != tt.waits {
+		if why := whyBackupWaits(appspec.Spec{Replicas: 1}, crdt.Claim{}, tt.vm, false, false); (why != "") != tt.waits {
 			t.Errorf("%s: the reason to wait is %q", name, why)
 		}
 	}

@@ -225,7 +225,7 @@ func (s *Service) step(ctx context.Context, workers *sync.WaitGroup) (wait time.
 func (s *Service) updateJob(r Replica, now time.Time) {
 	j := s.jobs[r.VM]
 	if j == nil {
-		j = &job{record: record{Since: now}}
+		j = &job{Since: now}
 		s.jobs[r.VM], s.unsaved = j, true
 	}
 	if j.wasListed && !j.replica.Restored && r.Restored { // a restore may have mended the failure

@@ -52,10 +52,7 @@ type node struct {
 }
 
 func newNode(t *testing.T, key byte, folder string, change func(*Replica)) *node {
-	spec := appspec.Spec{
-		ID: strings.Repeat("a", 32), Owner: stmt.KeyOf(owner),
-		Policy: appspec.Policy{Name: "db", Backups: appspec.Backups{Seconds: 3600}},
-	}
+	spec := appspec.Spec{ID: strings.Repeat("a", 32), Owner: stmt.KeyOf(owner), Name: "db", Backups: appspec.Backups{Seconds: 3600}}
 	indexKey := series.DeriveKey(owner, spec.ID)
 	secret, err := json.Marshal(backup.Schedule{Instance: spec.ID, Seconds: 3600, Keep: series.Keep{Last: 3}, Place: place.Address{To: "."}, Key: indexKey[:]})
 	must(t, err)

@@ -93,10 +93,7 @@ func (r *rig) authorOf(owner ed25519.PrivateKey) *crdt.Author {
 
 // ship signs an instance of a pack, which a node then claims.
 func (r *rig) ship(owner ed25519.PrivateKey, pack cid.Cid, on Asker, proofs ...string) string {
-	id, raws, err := r.authorOf(owner).Create(appspec.Spec{
-		Policy:   appspec.Policy{Name: "web", Replicas: 1, PackProofs: proofs},
-		Settings: appspec.Settings{Pack: pack.String()},
-	})
+	id, raws, err := r.authorOf(owner).Create(appspec.Spec{Name: "web", Replicas: 1, PackProofs: proofs, Pack: pack.String()})
 	r.holders[id] = on.Node
 	r.apply(raws, err)
 	return id

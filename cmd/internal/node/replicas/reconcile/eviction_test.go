@@ -87,7 +87,7 @@ func TestOnlyAProhibitionCutsAStopShort(t *testing.T) {
 // No standby can take over while the VM runs.
 func TestAHostThatIsDroppedEvictsAReplicaWithCopies(t *testing.T) {
 	r, w := &Reconciler{}, plan.World{MayRun: func(*appspec.Spec, stmt.Key) bool { return false }}
-	if !r.mustEvict(w, &appspec.Spec{Policy: appspec.Policy{Operators: []stmt.Key{{2}}, Replicate: appspec.ReplicateSync}}, true) {
+	if !r.mustEvict(w, &appspec.Spec{Operators: []stmt.Key{{2}}, Replicate: appspec.ReplicateSync}, true) {
 		t.Error("it keeps its whole stop timeout")
 	}
 }

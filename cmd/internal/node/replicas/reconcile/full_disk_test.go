@@ -86,10 +86,7 @@ func TestAFullDiskTakesNoReplica(t *testing.T) {
 		}
 		return nil
 	})
-	id, raws, err := web.a.Create(appspec.Spec{
-		Policy:   appspec.Policy{Name: "db", Replicas: 1},
-		Settings: appspec.Settings{Pack: p, VCPU: 1, MemoryBytes: 256 << 20, DiskBytes: 1 << 30},
-	})
+	id, raws, err := web.a.Create(appspec.Spec{Name: "db", Replicas: 1, Pack: p, VCPU: 1, MemoryBytes: 256 << 20, DiskBytes: 1 << 30})
 	must(t, err)
 	db := &owner{t, web.a, id}
 	db.submit(m, raws)

@@ -46,10 +46,7 @@ func TestGrowthWaitsForRoom(t *testing.T) {
 	}
 	grow(web, 5, has(5))
 	db := &owner{t, web.a, ""}
-	id, raws, err := web.a.Create(appspec.Spec{
-		Policy:   appspec.Policy{Name: "db", Replicas: 1},
-		Settings: appspec.Settings{Pack: p, VCPU: 1, MemoryBytes: 1 << 30, DiskBytes: 1 << 30},
-	})
+	id, raws, err := web.a.Create(appspec.Spec{Name: "db", Replicas: 1, Pack: p, VCPU: 1, MemoryBytes: 1 << 30, DiskBytes: 1 << 30})
 	must(t, err)
 	db.id = id
 	db.submit(m, raws)

@@ -186,7 +186,7 @@ func TestHostKeyOfAnOlderGuestIsKept(t *testing.T) {
 		r.hostKeys.update(t.Context(), m.rec.World(), nil)
 		r.hostKeys.searches.Wait()
 		stored, _ := os.ReadFile(filepath.Join(r.hostKeys.dir, id)) // missing unless isStored
-		r.hostKeys.prepareKey(t.Context(), m.rec.World(), plan.VM{ID: id, Slot: plan.Slot{Instance: o.id}})
+		r.hostKeys.prepareKey(t.Context(), m.rec.World(), plan.VM{ID: id, Instance: o.id})
 		next := r.hostKeys.seedOf(id)
 		if tt.isStored != bytes.Equal(stored, seed) || !bytes.Equal(next, stored) {
 			t.Errorf("the guest shows %s: stored %q, next boot %q", name, guestwire.HostKeySeed(stored).Public(), next.Public())

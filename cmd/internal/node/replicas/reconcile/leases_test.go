@@ -43,9 +43,9 @@ func newContract(t *testing.T, contract string, replicas int) *contractRig {
 	a, err := authors.New(keyOf(200), network, nil)
 	must(t, err)
 	s := appspec.Spec{
-		Policy:   appspec.Policy{Name: "web", Replicas: replicas},
-		Settings: appspec.Settings{Pack: pack, VCPU: 1, MemoryBytes: 256 << 20, DiskBytes: 1 << 30, Partition: contract},
-		Orders:   appspec.Orders{Phase: appspec.PhaseRunning},
+		Name: "web", Replicas: replicas,
+		Pack: pack, VCPU: 1, MemoryBytes: 256 << 20, DiskBytes: 1 << 30, Partition: contract,
+		Phase: appspec.PhaseRunning,
 	}
 	for _, m := range f.ms {
 		s.Voters = append(s.Voters, m.key)
@@ -445,10 +445,7 @@ func TestStopMinorityWhileNothingIsDecided(t *testing.T) {
 	holder := f.serves("the replica runs", nil)
 	holder.deciding(true)
 	pack := holder.lib.add("keeps", rootnode.RunConfig{})
-	id, raws, err := f.a.Create(appspec.Spec{
-		Policy:   appspec.Policy{Name: "keeps", Replicas: 3},
-		Settings: appspec.Settings{Pack: pack, VCPU: 1, MemoryBytes: 256 << 20, DiskBytes: 1 << 30},
-	})
+	id, raws, err := f.a.Create(appspec.Spec{Name: "keeps", Replicas: 3, Pack: pack, VCPU: 1, MemoryBytes: 256 << 20, DiskBytes: 1 << 30})
 	must(t, err)
 	f.submit(holder, raws)
 	keeps := &owner{t, f.a, id}

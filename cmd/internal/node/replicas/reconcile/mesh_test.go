@@ -70,7 +70,7 @@ func TestAddressesOfGuests(t *testing.T) {
 		w := plan.World{Claims: map[string][]crdt.Claim{}, Nodes: tt.nodes, MayRun: func(*appspec.Spec, stmt.Key) bool { return true }}
 		for _, c := range tt.others {
 			w.Claims[c.Instance] = append(w.Claims[c.Instance], c)
-			w.Instances = append(w.Instances, appspec.Spec{ID: c.Instance, Owner: c.Owner, Policy: appspec.Policy{Replicas: 8}})
+			w.Instances = append(w.Instances, appspec.Spec{ID: c.Instance, Owner: c.Owner, Replicas: 8})
 		}
 		claims := []crdt.Claim{
 			{Node: self, Instance: "app", MeshKey: "key", Address: tt.has},

@@ -76,7 +76,7 @@ func TestTakeoverDoesNotReuseAnOutdatedDisk(t *testing.T) {
 
 func TestWhichClaimsOutdateADisk(t *testing.T) {
 	self, other := stmt.Key{1}, stmt.Key{2}
-	s := &appspec.Spec{Settings: appspec.Settings{Pack: "p"}, Policy: appspec.Policy{Replicas: 1}}
+	s := &appspec.Spec{Pack: "p", Replicas: 1}
 	s.NameDisk("now")
 	disk := vmhost.AsideDisk{Incarnation: "now", Since: time.Unix(100, 0)}
 	ran := func(at int64, phase crdt.ClaimPhase) crdt.Claim {

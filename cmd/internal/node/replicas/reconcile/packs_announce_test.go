@@ -108,7 +108,7 @@ func TestNodeRecordListsNeededPacksFirst(t *testing.T) {
 	runs, elsewhere := []string{all[150], all[199]}, []string{all[120], all[198]}
 	var w plan.World
 	for _, c := range append(slices.Clone(elsewhere), runs...) {
-		w.Instances = append(w.Instances, appspec.Spec{Settings: appspec.Settings{Pack: c}})
+		w.Instances = append(w.Instances, appspec.Spec{Pack: c})
 	}
 	p.setWanted(nil, runs, w, true)
 	got := p.completePacks()

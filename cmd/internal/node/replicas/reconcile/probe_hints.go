@@ -102,9 +102,8 @@ func (h *hints) validateHint(_ context.Context, from peer.ID, raw []byte) bool {
 	if !ok || st.Epoch < author.Epoch || h.isDuplicate(st) || st.CheckSignature() != nil || !h.admitHint(st, body.Peer) {
 		return false
 	}
-	h.onHint(live.Heard{From: st.Author, Hint: live.Hint{
-		Peer: body.Peer, Alive: body.Alive, Incarnation: live.Incarnation{Epoch: body.Epoch, Count: body.Count},
-	}})
+	h.onHint(live.Heard{From: st.Author,
+		Peer: body.Peer, Alive: body.Alive, Epoch: body.Epoch, Count: body.Count})
 	return true
 }
 

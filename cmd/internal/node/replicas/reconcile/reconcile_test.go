@@ -212,9 +212,9 @@ func ship(t *testing.T, m *machine, pack string, replicas int) *owner {
 	a, err := authors.New(keyOf(200), network, nil)
 	must(t, err)
 	id, raws, err := a.Create(appspec.Spec{
-		Policy:   appspec.Policy{Name: "web", Replicas: replicas},
-		Settings: appspec.Settings{Pack: pack, VCPU: 1, MemoryBytes: 256 << 20, DiskBytes: 1 << 30},
-		Orders:   appspec.Orders{Phase: appspec.PhaseRunning},
+		Name: "web", Replicas: replicas,
+		Pack: pack, VCPU: 1, MemoryBytes: 256 << 20, DiskBytes: 1 << 30,
+		Phase: appspec.PhaseRunning,
 	})
 	must(t, err)
 	o := &owner{t, a, id}
@@ -519,10 +519,10 @@ func TestDefine(t *testing.T) {
 	})
 	s.here[pack] = true
 	spec := &appspec.Spec{
-		ID:       "abc",
-		Policy:   appspec.Policy{Name: "web", SSHKeys: []string{"ssh-ed25519 OWNER"}},
-		Settings: appspec.Settings{VCPU: 2, MemoryBytes: 2 << 30, DiskBytes: 10 << 30, Expose: []string{"8080/tcp", "9090", "bad"}},
-		Env:      map[string]string{"PORT": "81", "B": "c"},
+		ID:   "abc",
+		Name: "web", SSHKeys: []string{"ssh-ed25519 OWNER"},
+		VCPU: 2, MemoryBytes: 2 << 30, DiskBytes: 10 << 30, Expose: []string{"8080/tcp", "9090", "bad"},
+		Env: map[string]string{"PORT": "81", "B": "c"},
 	}
 	vm, err := defineVM(context.Background(), s, new(rootCache), spec, plan.VM{
 		ID: "abc-1", Slot: plan.Slot{Instance: "abc", Slot: 1}, Pack: pack, Run: true, Incarnation: "inc", Restart: 7,

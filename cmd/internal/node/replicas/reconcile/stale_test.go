@@ -76,8 +76,8 @@ func TestRestoredNodeTakesNoSlots(t *testing.T) {
 	for n := range instances {
 		name := fmt.Sprint("app-", n)
 		_, raws, err := a.Create(appspec.Spec{
-			Policy:   appspec.Policy{Name: name, Replicas: 1},
-			Settings: appspec.Settings{Pack: l.add(name, rootnode.RunConfig{}), VCPU: 1, MemoryBytes: 256 << 20, DiskBytes: 1 << 30},
+			Name: name, Replicas: 1,
+			Pack: l.add(name, rootnode.RunConfig{}), VCPU: 1, MemoryBytes: 256 << 20, DiskBytes: 1 << 30,
 		})
 		must(t, err)
 		if _, err := disk.Submit(context.Background(), raws...); err != nil {

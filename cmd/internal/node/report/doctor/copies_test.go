@@ -34,7 +34,7 @@ func TestCopiesAreMissingOnlyIfTheNetworkHasNodesForThem(t *testing.T) {
 			parts = append(parts, crdt.Claim{Node: standby, Instance: "id", CopyOnly: true, Copy: &crdt.Copy{Origin: 1, HasCopy: true, Whole: true}})
 		}
 		w := plan.World{
-			Instances: []appspec.Spec{{ID: "id", Policy: appspec.Policy{Name: "db", Replicas: 1, Replicate: appspec.ReplicateSync}}},
+			Instances: []appspec.Spec{{ID: "id", Name: "db", Replicas: 1, Replicate: appspec.ReplicateSync}},
 			Claims:    map[string][]crdt.Claim{"id": parts[:1]}, Copies: map[string][]crdt.Claim{"id": parts},
 			MayRun: func(*appspec.Spec, stmt.Key) bool { return true },
 		}

@@ -38,11 +38,7 @@ func TestDoctorFindingsAndFixes(t *testing.T) {
 		return []peerReport{{peer: key(2)}, w}
 	}
 	vote := func(name string, voters, dead, gone byte) plan.VoterHealth {
-		e := plan.VoterHealth{Spec: &appspec.Spec{
-			ID:       strings.Repeat(name, 40),
-			Policy:   appspec.Policy{Name: name},
-			Settings: appspec.Settings{Partition: appspec.PartitionFence},
-		}}
+		e := plan.VoterHealth{Spec: &appspec.Spec{ID: strings.Repeat(name, 40), Name: name, Partition: appspec.PartitionFence}}
 		for n := range voters {
 			switch k := key(n + 1); {
 			case n < dead:
@@ -121,9 +117,9 @@ func TestDoctorFindingsAndFixes(t *testing.T) {
 		{"many voters are dead", votersCheck(votes(vote("a", 7, 5, 0), vote("b", 3, 2, 0)), show)},
 		{"a voter cannot write", votersCheck(votes(plan.VoterHealth{
 			Spec: &appspec.Spec{
-				ID:       "a",
-				Policy:   appspec.Policy{Name: "a", Voters: []stmt.Key{key(1), key(2), key(3)}},
-				Settings: appspec.Settings{Partition: appspec.PartitionFence},
+				ID:   "a",
+				Name: "a", Voters: []stmt.Key{key(1), key(2), key(3)},
+				Partition: appspec.PartitionFence,
 			}, Full: []stmt.Key{key(2)},
 		}), show)},
 		{"no voters", votersCheck(votes(vote("a", 0, 0, 0)), show)},
@@ -164,7 +160,7 @@ func TestDoctorChecksOwners(t *testing.T) {
 		}
 	}
 	is(names())
-	w.Instances = []appspec.Spec{{ID: "a", Owner: owner, Policy: appspec.Policy{Replicas: 2}, Orders: appspec.Orders{Phase: appspec.PhaseRunning}}}
+	w.Instances = []appspec.Spec{{ID: "a", Owner: owner, Replicas: 2, Phase: appspec.PhaseRunning}}
 	is(names())
 	w.Instances[0].Partition, w.Instances[0].Voters = appspec.PartitionStopMinority, []stmt.Key{self}
 	is(names(), "voters ok")

@@ -39,10 +39,7 @@ func newPlacedApp(t *testing.T) *placedApp {
 	var err error
 	a.author, err = authors.New(keyOf(9), network, nil)
 	a.must(err)
-	a.id, raws, err = a.author.Create(appspec.Spec{
-		Policy:   appspec.Policy{Name: "web", Replicas: 1},
-		Settings: appspec.Settings{Pack: "bafyreigdyrzt5sfp7udm7hu76uh7y26nf3efuylqabf3oclgtqy55fbzdi"},
-	})
+	a.id, raws, err = a.author.Create(appspec.Spec{Name: "web", Replicas: 1, Pack: "bafyreigdyrzt5sfp7udm7hu76uh7y26nf3efuylqabf3oclgtqy55fbzdi"})
 	a.sign(raws, err)
 	a.expect("")
 	return a

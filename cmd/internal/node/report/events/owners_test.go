@@ -36,9 +36,9 @@ func TestChangesByOwnersAreRecorded(t *testing.T) {
 	spec := func(generation uint64, change func(*appspec.Spec)) []appspec.Spec {
 		s := appspec.Spec{
 			ID: "a", Owner: owner, Generation: generation, ChangedBy: owner,
-			Policy:   appspec.Policy{Name: "web", Replicas: 2},
-			Orders:   appspec.Orders{Phase: appspec.PhaseRunning},
-			Settings: appspec.Settings{Pack: "p", MemoryBytes: 1 << 30},
+			Name: "web", Replicas: 2,
+			Phase: appspec.PhaseRunning,
+			Pack:  "p", MemoryBytes: 1 << 30,
 		}
 		if change != nil {
 			change(&s)
@@ -98,7 +98,7 @@ func TestChangesByOwnersAreRecorded(t *testing.T) {
 func TestManyChangesAtOnceAreSummarised(t *testing.T) {
 	now := fakeSpecView{version: 1}
 	for i := range 100 {
-		now.specs = append(now.specs, appspec.Spec{ID: fmt.Sprintf("%03d", i), Policy: appspec.Policy{Name: "web"}})
+		now.specs = append(now.specs, appspec.Spec{ID: fmt.Sprintf("%03d", i), Name: "web"})
 	}
 	c, recorded := newTestRecorder(t, t.TempDir())
 	c.recordChanges(observation{specs: fakeSpecView{}}, observation{specs: now}, time.Hour, true)

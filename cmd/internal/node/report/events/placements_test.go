@@ -33,10 +33,7 @@ func viewsOfAStart(t *testing.T) (empty, one, two *crdt.View) {
 	}
 	author, err := authors.New(keyOf(9), network, nil)
 	must(err)
-	id, raws, err := author.Create(appspec.Spec{
-		Policy:   appspec.Policy{Name: "web", Replicas: 2},
-		Settings: appspec.Settings{Pack: "bafyreigdyrzt5sfp7udm7hu76uh7y26nf3efuylqabf3oclgtqy55fbzdi"},
-	})
+	id, raws, err := author.Create(appspec.Spec{Name: "web", Replicas: 2, Pack: "bafyreigdyrzt5sfp7udm7hu76uh7y26nf3efuylqabf3oclgtqy55fbzdi"})
 	must(err)
 	for _, raw := range raws {
 		_, err := state.Apply(raw, time.Now())

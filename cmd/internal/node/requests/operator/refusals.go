@@ -41,11 +41,11 @@ func (o *Service) Refuse(ctx context.Context, r api.RefuseRequest) (done api.Ref
 	if r.Undo {
 		return o.undo(r)
 	}
-	e := refusals.Entry{Refusal: nodelabel.Refusal{Owner: r.Owner, Instance: r.Instance, Reason: r.Reason}, Since: o.cfg.Now().UTC().Truncate(time.Second)}
+	e := refusals.Entry{Owner: r.Owner, Instance: r.Instance, Reason: r.Reason, Since: o.cfg.Now().UTC().Truncate(time.Second)}
 	spec, exists := o.cfg.State.View().Instance(r.Instance)
 	for _, vm := range o.cfg.VMs() { // the VM of a deleted instance may still shut down
 		if replica := o.replicaOf(vm); !exists && replica.Instance == r.Instance {
-			spec, exists = appspec.Spec{Owner: replica.Owner, Policy: appspec.Policy{Name: replica.Name}}, true
+			spec, exists = appspec.Spec{Owner: replica.Owner, Name: replica.Name}, true
 		}
 	}
 	switch err := config.CheckLine(r.Reason, nodelabel.MaxRefusalReason); {

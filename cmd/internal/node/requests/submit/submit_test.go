@@ -20,9 +20,9 @@ func TestChangeWithMissingDependenciesIsPending(t *testing.T) {
 	r := nodetest.OpenState(t, id)
 	au := nodetest.NewAuthor(t, nodetest.NewKey(t), id.Network())
 	instance, made, err := au.Create(appspec.Spec{
-		Policy:   appspec.Policy{Name: "web", Replicas: 1},
-		Settings: appspec.Settings{Pack: "bafyreigdyrzt5sfp7udm7hu76uh7y26nf3efuylqabf3oclgtqy55fbzdi"},
-		Orders:   appspec.Orders{Phase: appspec.PhaseRunning},
+		Name: "web", Replicas: 1,
+		Pack:  "bafyreigdyrzt5sfp7udm7hu76uh7y26nf3efuylqabf3oclgtqy55fbzdi",
+		Phase: appspec.PhaseRunning,
 	})
 	if err != nil {
 		t.Fatal(err)

@@ -43,7 +43,7 @@ func TestLogNamesNodes(t *testing.T) {
 func TestLogNamesInstances(t *testing.T) {
 	var out bytes.Buffer
 	lookup := func(id string) (appspec.Spec, bool) {
-		return appspec.Spec{Policy: appspec.Policy{Name: "web"}}, id == "abc"
+		return appspec.Spec{Name: "web"}, id == "abc"
 	}
 	log := slog.New(namer{Handler: slog.NewTextHandler(&out, nil), lookup: lookup})
 	log.Info("lease", "instance", "abc")

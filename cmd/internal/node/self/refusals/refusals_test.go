@@ -19,7 +19,7 @@ func must[T any](v T, err error) T {
 
 func refuse(t *testing.T, l *List, owner byte, instance, reason string) {
 	t.Helper()
-	if err := l.Add(Entry{Refusal: nodelabel.Refusal{Owner: stmt.Key{owner}, Instance: instance, Reason: reason}}); err != nil {
+	if err := l.Add(Entry{Owner: stmt.Key{owner}, Instance: instance, Reason: reason}); err != nil {
 		t.Fatal(err)
 	}
 }

@@ -113,7 +113,7 @@ func TestRealEvidenceGetsItsCertificateFromTheMirrorOnce(t *testing.T) {
 	a := NewAttester(t.TempDir(), mirror.URL+"/amd/")
 	a.Cache.Chain = guest.Certificates[1:]
 	for range 2 {
-		e, err := a.Attest(t.Context(), &vmspec.Confidential{}, custody.Evidence{Endorsement: custody.Endorsement{Report: guest.Report}})
+		e, err := a.Attest(t.Context(), &vmspec.Confidential{}, custody.Evidence{Report: guest.Report})
 		w.Must(err)
 		if !bytes.Equal(e.Report, guest.Report) || !bytes.Equal(e.Certificates[0], guest.Certificates[0]) || asked.Load() != 1 {
 			t.Errorf("other evidence than the guest's, or %d requests", asked.Load())

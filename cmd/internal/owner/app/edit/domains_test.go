@@ -20,10 +20,10 @@ func TestOnlyAnAcceptedEditOfDomainsWarns(t *testing.T) {
 	t.Parallel()
 	c := clienttest.NewNode(t).Dial()
 	spec := appspec.Spec{
-		Policy:   appspec.Policy{Name: "web"},
-		Settings: appspec.Settings{Expose: []string{"80/tcp public", "7001/tcp public"}},
-		Labels:   map[string]string{sitepass.Label: "on"},
-		Domains:  []string{"a.test redirect=b.test"},
+		Name:    "web",
+		Expose:  []string{"80/tcp public", "7001/tcp public"},
+		Labels:  map[string]string{sitepass.Label: "on"},
+		Domains: []string{"a.test redirect=b.test"},
 	}
 	for _, tt := range []struct {
 		rule, warning string

@@ -53,5 +53,5 @@ func copyGuest(c *client.Client, i api.Instance, h client.Ref, r filecopy.Reques
 // RunMaintenance runs a tool of the base as root in exactly this replica.
 func RunMaintenance(ctx context.Context, c *client.Client, i api.Instance, r api.Replica, argv []string, stdio guestwire.ExecIO) (int, error) {
 	i.Replicas = []api.Replica{r}
-	return TryCommand(ctx, c, i, client.Ref{Slot: r.Slot}, Command{ExecRequest: guestwire.ExecRequest{Argv: argv, Env: []string{guestwire.MaintenanceEnv}}, IO: stdio})
+	return TryCommand(ctx, c, i, client.Ref{Slot: r.Slot}, Command{Argv: argv, Env: []string{guestwire.MaintenanceEnv}, IO: stdio})
 }

@@ -246,7 +246,7 @@ var errNoQuickAnswer = errors.New("it did not answer in time")
 func findPossibleHosts(ctx context.Context, c *client.Client, i api.Instance) func(api.Node) bool {
 	former, formerErr := c.ListFormerHosts(ctx, i.ID)
 	isComplete, historyErr := c.RemembersAllHosts(ctx, i.ID, former)
-	hosts, hostsErr := hosting.Load(ctx, c, appspec.Spec{Owner: i.Owner, Policy: appspec.Policy{Operators: i.Spec.Operators}, Labels: i.Spec.Labels})
+	hosts, hostsErr := hosting.Load(ctx, c, appspec.Spec{Owner: i.Owner, Operators: i.Spec.Operators, Labels: i.Spec.Labels})
 	err := errors.Join(formerErr, historyErr, hostsErr)
 	if err != nil {
 		c.Logger().Debug("cannot tell which nodes have run the instance", "err", err)

@@ -13,7 +13,7 @@ import (
 
 func rules(texts ...string) []domain.Rule { return domain.Rules(texts) }
 
-var other = appspec.Spec{ID: "other", Policy: appspec.Policy{Name: "blog"}, Domains: []string{"blog.test file", "back.test redirect=new.test"}}
+var other = appspec.Spec{ID: "other", Name: "blog", Domains: []string{"blog.test file", "back.test redirect=new.test"}}
 
 func TestEdits(t *testing.T) {
 	has := []string{"command.test hsts", "file.test file"}
@@ -31,7 +31,7 @@ func TestEdits(t *testing.T) {
 		"a clone":   {ForRestore(t.Context(), []string{"saved.test"}, "source", "web"), has},
 		"a removal": {Edit{Remove: []string{"command.test"}}, has[1:]},
 	} {
-		spec := appspec.Spec{ID: "i", Policy: appspec.Policy{Name: "web"}, Settings: appspec.Settings{Expose: []string{"80/tcp"}}, Domains: has}
+		spec := appspec.Spec{ID: "i", Name: "web", Expose: []string{"80/tcp"}, Domains: has}
 		if got, err := c.Apply(t.Context(), spec, []appspec.Spec{spec, other}); err != nil || !slices.Equal(got, c.want) {
 			t.Errorf("%s: got %q, %v; want %q", name, got, err, c.want)
 		}
@@ -39,7 +39,7 @@ func TestEdits(t *testing.T) {
 }
 
 func TestRefusals(t *testing.T) {
-	plain := appspec.Spec{Policy: appspec.Policy{Name: "web"}, Settings: appspec.Settings{Expose: []string{"80/tcp public"}}}
+	plain := appspec.Spec{Name: "web", Expose: []string{"80/tcp public"}}
 	confidential, full := plain, plain
 	confidential.Grant = &appspec.Grant{}
 	for n := range domain.MaxRules {
@@ -51,7 +51,7 @@ func TestRefusals(t *testing.T) {
 	}{
 		{plain, "blog.test", "belongs to your instance blog"},
 		{plain, "new.test redirect=back.test", "redirects back"},
-		{appspec.Spec{Settings: appspec.Settings{Expose: []string{"81/tcp", "82/tcp"}}}, "new.test", "several and no usual one"},
+		{appspec.Spec{Expose: []string{"81/tcp", "82/tcp"}}, "new.test", "several and no usual one"},
 		{full, "new.test", "the limits are"},
 		{confidential, "new.test/api", "cannot have a path"},
 		{confidential, "new.test hsts", "cannot have HSTS"},
@@ -86,11 +86,7 @@ func listenTo(t *testing.T, e Edit, spec appspec.Spec) (said string) {
 }
 
 func TestAReplacementNamesTheOptionsThatItDrops(t *testing.T) {
-	spec := appspec.Spec{
-		Policy:   appspec.Policy{Name: "web"},
-		Settings: appspec.Settings{Expose: []string{"80/tcp"}},
-		Domains:  []string{"a.test port=81 hsts file"},
-	}
+	spec := appspec.Spec{Name: "web", Expose: []string{"80/tcp"}, Domains: []string{"a.test port=81 hsts file"}}
 	for rule, want := range map[string]string{
 		"a.test":              "a.test loses these options: port=81 hsts",
 		"a.test port=82":      "a.test loses these options: hsts",

@@ -39,8 +39,8 @@ func Predict(diskLimit uint64, instances []api.Instance, next appspec.Spec, node
 		s := next
 		if i.ID != next.ID {
 			s = appspec.Spec{
-				Policy:   appspec.Policy{Name: i.Name, Replicas: i.Desired.Replicas},
-				Settings: appspec.Settings{VCPU: i.Spec.VCPU, MemoryBytes: i.Spec.MemoryBytes, DiskBytes: i.Spec.DiskBytes},
+				Name: i.Name, Replicas: i.Desired.Replicas,
+				VCPU: i.Spec.VCPU, MemoryBytes: i.Spec.MemoryBytes, DiskBytes: i.Spec.DiskBytes,
 			}
 		}
 		list, need := listReplicas(i, s, i.ID == next.ID), place.Need(s)

@@ -27,11 +27,7 @@ func TestPredict(t *testing.T) {
 		{"unless copies are off", "db", "off", 12, 30, 12, 3, ""},
 		{"a release that does not grow needs only its spec's size", "db", "sync", 5, 30, 5, 3, ""},
 	} {
-		next := appspec.Spec{
-			ID:       tt.id,
-			Policy:   appspec.Policy{Name: "app", Replicas: 1, Replicate: tt.mode},
-			Settings: appspec.Settings{DiskBytes: tt.size << 30},
-		}
+		next := appspec.Spec{ID: tt.id, Name: "app", Replicas: 1, Replicate: tt.mode, DiskBytes: tt.size << 30}
 		e := Predict(tt.limit<<30, []api.Instance{db}, next, tt.nodes)
 		if fewer := strings.Join(e.FewerCopies, "; "); e.Needs.Disk != tt.needs<<30 || fewer != tt.fewer {
 			t.Errorf("%s: %d GiB and %q, want %d and %q", tt.what, e.Needs.Disk>>30, fewer, tt.needs, tt.fewer)

@@ -17,7 +17,7 @@ import (
 )
 
 func TestAKeyWithAllScopesIsNotDescribedAsTheOwner(t *testing.T) {
-	got := ListKeys([]crdt.Device{{May: crdt.ScopeAll}}, appspec.Spec{Policy: appspec.Policy{Name: "web"}})
+	got := ListKeys([]crdt.Device{{May: crdt.ScopeAll}}, appspec.Spec{Name: "web"})
 	if len(got) != 1 || !got[0].Secrets || got[0].Why != "may deploy it, run commands in it, and read its volumes" {
 		t.Errorf("the readers are %+v", got)
 	}
@@ -25,9 +25,7 @@ func TestAKeyWithAllScopesIsNotDescribedAsTheOwner(t *testing.T) {
 
 func TestADelegateThatIsNoKeyOfTheOwnerIsAReader(t *testing.T) {
 	ci, partner := stmt.KeyOf(clienttest.Key(7)), stmt.KeyOf(clienttest.Key(8))
-	got := ListKeys([]crdt.Device{{Key: ci, May: crdt.ScopeDeploy + "web"}}, appspec.Spec{
-		Policy: appspec.Policy{Name: "web", Delegates: []stmt.Key{ci, partner}},
-	})
+	got := ListKeys([]crdt.Device{{Key: ci, May: crdt.ScopeDeploy + "web"}}, appspec.Spec{Name: "web", Delegates: []stmt.Key{ci, partner}})
 	if len(got) != 2 || got[1].Kind != ReaderDelegate || got[1].Key != partner || !got[1].Secrets || slices.Contains(got[1].Reads, PartSecrets) {
 		t.Errorf("the readers are %+v", got)
 	}
@@ -103,7 +101,7 @@ func TestTheSummaryNamesWhoCanReadTheData(t *testing.T) {
 		"confidential": {&appspec.Grant{}, false, "You and 1 limited key can read the data of web."},
 		"locked":       {&appspec.Grant{}, true, "Only you can read the data of web."},
 	} {
-		spec := appspec.Spec{Policy: appspec.Policy{Name: "web", Grant: c.grant}, Owner: owner}
+		spec := appspec.Spec{Name: "web", Grant: c.grant, Owner: owner}
 		readers := limitReaders(parties(), spec, c.isLocked)
 		if got := summarizeReaders(Audience{Readers: readers, IsOwner: true}, spec); got != c.want {
 			t.Errorf("%s: %s", name, got)

@@ -120,7 +120,7 @@ func (p *Pool) offerSpare(ctx context.Context) (err error) {
 		defer close(s.started)
 		defer cancel()
 		s.err = p.cfg.Swarm.Use(starting, func(c *client.Client) (err error) {
-			s.Sandbox, err = p.start(starting, c, Request{Record: Record{Template: DefaultTemplate}}, nil)
+			s.Sandbox, err = p.start(starting, c, Request{Template: DefaultTemplate}, nil)
 			if err != nil {
 				return err
 			}
@@ -266,7 +266,7 @@ func (p *Pool) start(ctx context.Context, c *client.Client, r Request, makeRoom 
 		}
 		planned, err := ship.NewPlan(ctx, c, ship.Request{
 			Pack: pack, Name: "sandbox-" + strings.ToLower(rand.Text()[:12]), IsNameRandom: true, New: true, LeastFence: p.cfg.Fence.Network(),
-			Settings: ship.Settings{Replicas: 1, On: p.cfg.On, Replicate: cmp.Or(r.Replicate, p.cfg.Replicate), Fence: fence.Change{Lifetime: new(int64(startLimit.Seconds()))}},
+			Replicas: 1, On: p.cfg.On, Replicate: cmp.Or(r.Replicate, p.cfg.Replicate), Fence: fence.Change{Lifetime: new(int64(startLimit.Seconds()))},
 		})
 		if err != nil {
 			return err

@@ -36,12 +36,11 @@ func must(t *testing.T, err error) {
 // addSandbox signs a sandbox. spoil may be nil, and changes it after its record is sealed.
 func addSandbox(t *testing.T, c *client.Client, name string, r Record, timeout time.Duration, spoil func(*appspec.Spec)) Sandbox {
 	t.Helper()
-	s := Sandbox{Record: r, Spec: appspec.Spec{
-		Policy:   appspec.Policy{Name: name, Replicas: 1},
-		Settings: appspec.Settings{Pack: clienttest.SomePack, VCPU: 1, MemoryBytes: 256 << 20, DiskBytes: 1 << 30},
-		Orders:   appspec.Orders{Phase: appspec.PhaseRunning},
-		Labels:   map[string]string{nodelabel.Tasks: nodelabel.TasksRun},
-	}}
+	s := Sandbox{Record: r,
+		Name: name, Replicas: 1,
+		Pack: clienttest.SomePack, VCPU: 1, MemoryBytes: 256 << 20, DiskBytes: 1 << 30,
+		Phase:  appspec.PhaseRunning,
+		Labels: map[string]string{nodelabel.Tasks: nodelabel.TasksRun}}
 	s.SetFence(fence.Closed)
 	s.setEgress(fence.None)
 	s.setTimeout(timeout)

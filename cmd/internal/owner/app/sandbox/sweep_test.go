@@ -128,7 +128,7 @@ func TestWitnessesOfASandbox(t *testing.T) {
 		"the front end has slept":               {[]sweep{{0, "alive", "dead"}, {time.Hour, "alive", "dead"}}, 1, 1},
 	} {
 		now, w := time.Now(), &nodeWatch{}
-		s := Sandbox{Spec: appspec.Spec{ID: "box"}}
+		s := Sandbox{ID: "box"}
 		s.setTimeout(0)
 		for at, step := range tc.sweeps {
 			now = now.Add(step.after)

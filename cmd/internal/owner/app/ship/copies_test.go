@@ -41,7 +41,7 @@ func TestTheLastChoiceOfCopiesStays(t *testing.T) {
 		{"the flag wins over the instruction", "sync", "off", "off", "delete their copies"},
 		{"and still does", "sync", "", "off", "keeps --replicate off"},
 	} {
-		p := shiptest.Plan(t, c, ship.Request{Pack: clienttest.PutDatabase(t, c, fmt.Sprint(at), step.written), Settings: ship.Settings{Replicate: clienttest.Replication(t, step.flag)}})
+		p := shiptest.Plan(t, c, ship.Request{Pack: clienttest.PutDatabase(t, c, fmt.Sprint(at), step.written), Replicate: clienttest.Replication(t, step.flag)})
 		_, err := ship.Apply(t.Context(), c, p)
 		must(t, err)
 		expectCopies(t, step.name, n.Instances()[0], step.want)
@@ -66,7 +66,7 @@ func TestTheLastChoiceOfCopiesStays(t *testing.T) {
 	}
 	spec = n.Instances()[0]
 	saved := backup.Describe(spec, 0).Settings
-	restored := appspec.Spec{Policy: appspec.Policy{Name: "restored", Replicate: saved.Replicate, Copies: saved.Copies}}
+	restored := appspec.Spec{Name: "restored", Replicate: saved.Replicate, Copies: saved.Copies}
 	expectCopies(t, "a restore", shiptest.Plan(t, c, ship.Request{Pack: other, Intent: ship.ForRestore(&restored)}).After, "sync copies=2")
 }
 
@@ -76,7 +76,7 @@ func TestANewInstanceThatMayStoreDataGetsCopies(t *testing.T) {
 	n.Join("a", clienttest.NodeKey)
 	c := n.Dial()
 	db := clienttest.PutDatabase(t, c, "db", "")
-	shiptest.Apply(t, c, ship.Request{Pack: db, Name: "existing", Settings: ship.Settings{Replicate: storerun.Replication{Mode: "off"}}})
+	shiptest.Apply(t, c, ship.Request{Pack: db, Name: "existing", Replicate: storerun.Replication{Mode: "off"}})
 	n.Join("b", clienttest.Key(10))
 	elsewhere := ship.Settings{Labels: client.Edits{Set: map[string]string{"site": "none-yet"}}}
 	for name, one := range map[string]struct {
@@ -86,11 +86,11 @@ func TestANewInstanceThatMayStoreDataGetsCopies(t *testing.T) {
 		"a volume":                 {ship.Request{Pack: db}, "sync"},
 		"no node fits yet":         {ship.Request{Pack: db, Settings: elsewhere}, "sync"},
 		"no volume":                {ship.Request{Pack: clienttest.PutPack(t, c, "web")}, "sync"},
-		"several replicas":         {ship.Request{Pack: clienttest.PutPack(t, c, "web"), Settings: ship.Settings{Replicas: 2}}, ""},
-		"a volume in each replica": {ship.Request{Pack: db, Settings: ship.Settings{Replicas: 2}}, "sync"},
+		"several replicas":         {ship.Request{Pack: clienttest.PutPack(t, c, "web"), Replicas: 2}, ""},
+		"a volume in each replica": {ship.Request{Pack: db, Replicas: 2}, "sync"},
 		"an existing instance":     {ship.Request{Pack: db, Name: "existing"}, "off"},
-		"an older backup":          {ship.Request{Pack: db, Intent: ship.ForRestore(&appspec.Spec{Policy: appspec.Policy{Name: "restored"}})}, "sync"},
-		"a backup with off":        {ship.Request{Pack: db, Intent: ship.ForRestore(&appspec.Spec{Policy: appspec.Policy{Name: "restored", Replicate: "off"}})}, "off"},
+		"an older backup":          {ship.Request{Pack: db, Intent: ship.ForRestore(&appspec.Spec{Name: "restored"})}, "sync"},
+		"a backup with off":        {ship.Request{Pack: db, Intent: ship.ForRestore(&appspec.Spec{Name: "restored", Replicate: "off"})}, "off"},
 	} {
 		expectCopies(t, name, shiptest.Plan(t, c, one.r).After, one.want)
 	}
@@ -120,7 +120,7 @@ func TestAShipTellsWhatFarStandbysCost(t *testing.T) {
 	} {
 		n.PeerList.Store(one.peers)
 		ctx, heard := clienttest.Listen(t)
-		ship.WarnOfStandbys(ctx, c, id, appspec.Spec{}, appspec.Spec{Policy: appspec.Policy{Name: "web", Replicate: one.mode}})
+		ship.WarnOfStandbys(ctx, c, id, appspec.Spec{}, appspec.Spec{Name: "web", Replicate: one.mode})
 		got := strings.Join(heard.Texts(progress.TypeWarning), "")
 		if one.warns != (got != "") || one.warns && !(strings.Contains(got, "25ms away from a") && strings.Contains(got, "REPLICATE async")) {
 			t.Errorf("%s: got %q", one.name, got)

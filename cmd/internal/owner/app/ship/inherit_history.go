@@ -92,7 +92,7 @@ func askMissed(ctx context.Context, c *client.Client, host stmt.Key, s Source) (
 		return nil, err
 	}
 	err = node.History(ctx, api.HistoryOptions{Instance: s.Spec.ID}, func(e history.PastEvent) error {
-		known, spec := s.Spec.Turns, appspec.Spec{ID: s.Spec.ID, Policy: appspec.Policy{Name: s.Spec.Name}}
+		known, spec := s.Spec.Turns, appspec.Spec{ID: s.Spec.ID, Name: s.Spec.Name}
 		if e.Turns.Fence > known.Fence && e.Fence.IsValid() {
 			spec.Fence = e.Fence
 		}

@@ -35,15 +35,15 @@ func TestAShipInheritsFromTheDeletedInstanceOfItsNameOrDomain(t *testing.T) {
 	pack := clienttest.PutPack(t, c, "one")
 	secret, err := ship.SitePasswordSecret("tulip-field-42")
 	must(t, err)
-	shiptest.Apply(t, c, ship.Request{Pack: pack, Name: "web", Domains: file("web.test"), Secrets: []edit.Secret{secret}, Settings: ship.Settings{On: ship.HostsOf(host)}})
+	shiptest.Apply(t, c, ship.Request{Pack: pack, Name: "web", Domains: file("web.test"), Secrets: []edit.Secret{secret}, On: ship.HostsOf(host)})
 	web := n.Instances()[0].ID
 	shiptest.Apply(t, c, ship.Request{Pack: pack, Name: "open", Domains: file("open.test")})
 	au, err := c.LoadAuthor(t.Context())
 	must(t, err)
 	vault, raws, err := au.Create(appspec.Spec{
-		Policy:   appspec.Policy{Name: "vault", Grant: custody.NewGrant(1, true)},
-		Settings: appspec.Settings{Pack: clienttest.SomePack},
-		Domains:  []string{"vault.test"},
+		Name: "vault", Grant: custody.NewGrant(1, true),
+		Pack:    clienttest.SomePack,
+		Domains: []string{"vault.test"},
 	})
 	must(t, err)
 	_, err = c.API().Submit(t.Context(), raws)
@@ -58,7 +58,7 @@ func TestAShipInheritsFromTheDeletedInstanceOfItsNameOrDomain(t *testing.T) {
 		refusal     string
 	}{
 		{ship.Request{Name: "web"}, true, host, ""},
-		{ship.Request{Name: "web", Settings: ship.Settings{On: client.Hosts{client.AnyHost}}}, true, nil, ""},
+		{ship.Request{Name: "web", On: client.Hosts{client.AnyHost}}, true, nil, ""},
 		{ship.Request{Name: "next", Domains: file("web.test")}, true, host, ""},
 		{ship.Request{Name: "next", Domains: file("next.test")}, false, nil, ""},
 		{ship.Request{Name: "open", Domains: file("web.test")}, false, nil, "lock its open site"},

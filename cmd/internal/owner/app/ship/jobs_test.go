@@ -89,7 +89,7 @@ func TestARollbackDoesNotBringBackAJobThatAShipHasRemoved(t *testing.T) {
 	var built rootnode.Root
 	built.Run.Jobs = []storerun.Job{{Name: "purge", Cron: "@daily"}, {Name: "report", Cron: "@daily"}}
 	before := appspec.Spec{
-		Settings:   appspec.Settings{Pack: first.String()},
+		Pack:       first.String(),
 		Generation: 2,
 		Jobs:       map[string]appspec.Job{"report": {Cron: "@weekly", Command: []string{"true"}, FromPack: true}},
 	}
@@ -106,7 +106,7 @@ func TestAConfidentialInstanceHasNoJobs(t *testing.T) {
 	t.Parallel()
 	n := clienttest.NewNode(t)
 	c := n.Dial()
-	confidential := appspec.Spec{Policy: appspec.Policy{Grant: &appspec.Grant{}}, Jobs: map[string]appspec.Job{"a": {Cron: "@daily"}}}
+	confidential := appspec.Spec{Grant: &appspec.Grant{}, Jobs: map[string]appspec.Job{"a": {Cron: "@daily"}}}
 	if err := ship.CheckJobs(t.Context(), c, appspec.Spec{}, confidential, n.AddInstance("db")); !errors.Is(err, storerun.ErrConfidentialJobs) {
 		t.Errorf("for a confidential instance: %v", err)
 	}

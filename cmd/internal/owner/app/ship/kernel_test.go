@@ -57,7 +57,7 @@ func TestShipKeepsOnlyAKernelThatTheOwnerHasChosen(t *testing.T) {
 func TestAnInstanceKeepsItsArchitectureOnceItMayHaveData(t *testing.T) {
 	t.Parallel()
 	ctx, c := t.Context(), clienttest.NewNode(t).Dial()
-	first := ship.Request{Pack: clienttest.PutPack(t, c, "files"), Settings: ship.Settings{Replicate: storerun.Replication{Mode: "off"}}}
+	first := ship.Request{Pack: clienttest.PutPack(t, c, "files"), Replicate: storerun.Replication{Mode: "off"}}
 	shipped, err := ship.Apply(ctx, c, shiptest.Plan(t, c, first))
 	must(t, err)
 	var other ship.Request

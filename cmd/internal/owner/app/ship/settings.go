@@ -86,7 +86,7 @@ func (w Settings) Check(name string) error {
 	if err != nil {
 		return fmt.Errorf("validate the flags: %w", err)
 	}
-	spec := appspec.Spec{Policy: appspec.Policy{Name: cmp.Or(name, "x")}}
+	spec := appspec.Spec{Name: cmp.Or(name, "x")}
 	w.Change(&spec)
 	for _, name := range appinfo.ListPlainVariables(spec.Env) {
 		sealed, _, err := variable.Seal(key, stmt.KeyOf(key), "", name, spec.Env[name])

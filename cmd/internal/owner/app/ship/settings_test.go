@@ -38,8 +38,8 @@ func TestOnlyAnEphemeralAppDefaultsToTwoReplicas(t *testing.T) {
 		var root rootnode.Root
 		root.Run.Replicas, root.Run.Volumes = c.formfile, make([]storerun.Volume, c.volumes)
 		root.Run.Ephemeral = c.ephemeral
-		spec := appspec.Spec{Policy: appspec.Policy{Replicas: c.running}}
-		Request{Settings: Settings{Replicas: c.flag}}.release(&spec, cid.MustParse(clienttest.SomePack), &root, c.running > 0)
+		spec := appspec.Spec{Replicas: c.running}
+		Request{Replicas: c.flag}.release(&spec, cid.MustParse(clienttest.SomePack), &root, c.running > 0)
 		if spec.Replicas != c.want {
 			t.Errorf("%+v: %d replicas", c, spec.Replicas)
 		}
@@ -56,13 +56,13 @@ func TestShipOverridesCanBeRemoved(t *testing.T) {
 	}
 	id, root := cid.MustParse(clienttest.SomePack), &rootnode.Root{Run: rootnode.RunConfig{VCPU: 1, Replicas: 3}}
 	var s appspec.Spec
-	first := Request{Settings: Settings{Env: read("--env", "A=1", "B=2"), Labels: read("--label", "zone=a"), SSHKeys: []string{"own", "mate"}, Replicas: 5}}
+	first := Request{Env: read("--env", "A=1", "B=2"), Labels: read("--label", "zone=a"), SSHKeys: []string{"own", "mate"}, Replicas: 5}
 	first.release(&s, id, root, false)
 	if s.Replicas != 5 || len(s.Env) != 2 || s.Labels["zone"] != "a" || !slices.Equal(s.SSHKeys, []string{"own", "mate"}) {
 		t.Fatalf("created %+v", s)
 	}
 	env := s.Env
-	second := Request{Settings: Settings{Env: read("--env", "A-", "C=-", "D=a=b-"), Labels: read("--label", "zone-", "none-"), SSHKeys: []string{"own"}}}
+	second := Request{Env: read("--env", "A-", "C=-", "D=a=b-"), Labels: read("--label", "zone-", "none-"), SSHKeys: []string{"own"}}
 	second.release(&s, id, root, true)
 	if want := map[string]string{"B": "2", "C": "-", "D": "a=b-"}; !maps.Equal(s.Env, want) || len(s.Labels) != 0 {
 		t.Errorf("env %v, want %v; labels %v", s.Env, want, s.Labels)
@@ -91,12 +91,7 @@ func TestAShipReplacesOnlyAnEqualAddedJobAndARollbackReturnsIt(t *testing.T) {
 	var built rootnode.Root
 	built.Run.Jobs = []storerun.Job{{Name: "dump", Cron: "@hourly", Command: []string{"true"}}}
 	own := appspec.Job{Cron: "@daily", Command: []string{"pg_dumpall"}}
-	before := appspec.Spec{
-		Policy:     appspec.Policy{Name: "db"},
-		Settings:   appspec.Settings{Pack: first.String()},
-		Generation: 2,
-		Jobs:       map[string]appspec.Job{"dump": own, "removed": own},
-	}
+	before := appspec.Spec{Name: "db", Pack: first.String(), Generation: 2, Jobs: map[string]appspec.Job{"dump": own, "removed": own}}
 	shipped := before
 	Request{Pack: second}.release(&shipped, second, &built, true)
 	must(t, shipped.SetFallback(&before, nil, time.Minute))

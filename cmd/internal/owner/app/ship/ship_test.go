@@ -45,7 +45,7 @@ func TestPlanSaysWhatApplyDoes(t *testing.T) {
 		notice          string
 	}{
 		{"a new instance", ship.Request{Pack: first}, true, false, 1, ""},
-		{"a setting", ship.Request{Pack: first, Settings: ship.Settings{Replicas: 3, SeparateData: true}}, false, false, 3, ""},
+		{"a setting", ship.Request{Pack: first, Replicas: 3, SeparateData: true}, false, false, 3, ""},
 		{"other files", ship.Request{Pack: second}, false, false, 3, ""},
 		{"other files on an empty disk", ship.Request{Pack: first, NewDisk: true}, false, true, 3, "is replaced by an empty one"},
 	} {
@@ -145,13 +145,8 @@ func TestShipCreatesAnInstanceFromItsSpec(t *testing.T) {
 	t.Parallel()
 	n := clienttest.NewNode(t)
 	c := n.Dial()
-	spec := appspec.Spec{
-		Policy:   appspec.Policy{Name: "db", Replicas: 1, Region: "eu"},
-		Orders:   appspec.Orders{Phase: appspec.PhaseRunning},
-		Settings: appspec.Settings{VCPU: 3},
-		Env:      map[string]string{"A": "1", "B": "2"},
-	}
-	r := ship.Request{Pack: clienttest.PutPack(t, c, "one"), Intent: ship.ForRestore(&spec), Secrets: []edit.Secret{{Name: "KEY", Value: []byte("x")}}, Settings: ship.Settings{Env: client.Edits{Drop: []string{"B"}}}}
+	spec := appspec.Spec{Name: "db", Replicas: 1, Region: "eu", Phase: appspec.PhaseRunning, VCPU: 3, Env: map[string]string{"A": "1", "B": "2"}}
+	r := ship.Request{Pack: clienttest.PutPack(t, c, "one"), Intent: ship.ForRestore(&spec), Secrets: []edit.Secret{{Name: "KEY", Value: []byte("x")}}, Env: client.Edits{Drop: []string{"B"}}}
 	id := shiptest.Apply(t, c, r)
 	got := variables.Reveal(c, n.Instances()[0])
 	if got.Name != "db" || got.VCPU != 3 || got.Region != "eu" || got.Pack != r.Pack.String() || !maps.Equal(got.Env, map[string]string{"A": "1"}) ||

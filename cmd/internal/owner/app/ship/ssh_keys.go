@@ -67,10 +67,10 @@ func (w *Settings) ChooseSSHKeys(ctx context.Context, c *client.Client, before a
 			w.kitKeys = append(w.kitKeys, mark(line))
 		}
 	}
-	for _, r := range readers.ListKeys(nil, appspec.Spec{Policy: appspec.Policy{SSHKeys: kept}}) {
+	for _, r := range readers.ListKeys(nil, appspec.Spec{SSHKeys: kept}) {
 		progress.Note(ctx, KindInherited, "%s keeps the SSH key %s of another kit\nhint: to remove such keys: {form update %[1]s --ssh-key none}", before.Name, r.Name)
 	}
-	for _, r := range readers.ListKeys(nil, appspec.Spec{Policy: appspec.Policy{SSHKeys: lost}}) {
+	for _, r := range readers.ListKeys(nil, appspec.Spec{SSHKeys: lost}) {
 		progress.Note(ctx, KindInherited, "%s loses the SSH key %s, which neither --ssh-key nor this kit names", before.Name, r.Name)
 	}
 	return nil

@@ -56,7 +56,7 @@ func (cs certificates) listIngresses(ctx context.Context) (all, own []stmt.Key, 
 	if err != nil {
 		return nil, nil, err
 	}
-	isProven, err := hosting.Verify(ctx, c, appspec.Spec{Owner: cs.owner, Policy: appspec.Policy{Operators: []stmt.Key{cs.owner}}})
+	isProven, err := hosting.Verify(ctx, c, appspec.Spec{Owner: cs.owner, Operators: []stmt.Key{cs.owner}})
 	if err != nil {
 		return nil, nil, err
 	}

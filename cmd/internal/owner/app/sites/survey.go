@@ -152,7 +152,7 @@ const problemOrdering = "the certificate is being ordered"
 func (s Survey) Findings(r domain.Rule) []Finding {
 	out := []Finding{}
 	for _, g := range s.Ingresses {
-		f := Finding{Site: api.Site{Host: r.Host, Path: r.Path, Own: true, State: stateUnknown}, Instance: s.Instance.ID, Node: g.Node, NodeName: g.Name, Records: []Record{}}
+		f := Finding{Host: r.Host, Path: r.Path, Own: true, State: stateUnknown, Instance: s.Instance.ID, Node: g.Node, NodeName: g.Name, Records: []Record{}}
 		at := slices.IndexFunc(g.Sites.Sites, func(site api.Site) bool { return site.Own && site.Host == r.Host && site.Path == r.Path })
 		switch cert, isGiven := s.Instance.OwnCertificates[r.Host]; {
 		case g.Err != nil:

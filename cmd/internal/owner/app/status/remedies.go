@@ -168,7 +168,7 @@ func CopiesRemedy(i api.Instance) advice.Text {
 func SeparateRemedy(i api.Instance) advice.Text {
 	own := reach.ProjectNetwork(i.Spec.Env[appinfo.ProjectVariable])
 	others := lists.Filter(reach.NetworksOf(&appspec.Spec{
-		Policy: appspec.Policy{Networks: i.Spec.Networks},
+		Networks: i.Spec.Networks,
 	}), func(name string) bool { return name != reach.DefaultNetwork && name != own })
 	return advice.Textf("to let only its project reach it: {form update %s --network %s}", i.Name, strings.Join(append([]string{"project"}, others...), ","))
 }

@@ -149,7 +149,7 @@ func attemptBuilder(ctx context.Context, c *client.Client, s *store.Store, site 
 		return nil, err
 	}
 	run := func(ctx context.Context, argv []string, stdin io.Reader, stdout, stderr io.Writer) error {
-		cmd := guests.Command{ExecRequest: guestwire.ExecRequest{Argv: argv, Task: t.ID}, IO: guestwire.ExecIO{Stdin: stdin, Stdout: stdout, Stderr: stderr}}
+		cmd := guests.Command{Argv: argv, Task: t.ID, IO: guestwire.ExecIO{Stdin: stdin, Stdout: stdout, Stderr: stderr}}
 		exit, err := guests.TryCommand(ctx, c, i, client.Ref{Slot: -1}, cmd)
 		if err == nil && exit != 0 {
 			err = fmt.Errorf("exit code %d in %s", exit, t.spec.Name)
@@ -174,8 +174,8 @@ func signBuilder(ctx context.Context, c *client.Client, s *store.Store, au *crdt
 	}
 	t.Task = guestwire.Task{ID: strings.ToLower(rand.Text()), Source: builderSource, Created: time.Now().Unix()}
 	spec := appspec.Spec{
-		Policy: appspec.Policy{Name: "builder-" + t.ID[:6], Replicas: 1},
-		Orders: appspec.Orders{Phase: appspec.PhaseRunning},
+		Name: "builder-" + t.ID[:6], Replicas: 1,
+		Phase:  appspec.PhaseRunning,
 		Env:    map[string]string{guestwire.TaskVariable: t.String()},
 		Labels: map[string]string{nodelabel.Tasks: nodelabel.TasksRun},
 	}

@@ -47,7 +47,7 @@ func (bs Builders) Arch(ctx context.Context, site packer.Site) (arch string, err
 	if err != nil {
 		return "", err
 	}
-	l, err := hosting.Load(ctx, c, appspec.Spec{Policy: appspec.Policy{Operators: hosts.Keys}})
+	l, err := hosting.Load(ctx, c, appspec.Spec{Operators: hosts.Keys})
 	if err != nil {
 		return "", err
 	}
@@ -174,11 +174,7 @@ func placeBuilder(ctx context.Context, c *client.Client, au *crdt.Author, nodes 
 				p.idle = &s
 			}
 		}
-		why := hosting.WhyIneligible(appspec.Spec{
-			Owner:    owner,
-			Settings: appspec.Settings{DiskBytes: builderDisk},
-			Labels:   archLabels(arch),
-		}, hosting.ForCaller(c, n))
+		why := hosting.WhyIneligible(appspec.Spec{Owner: owner, DiskBytes: builderDisk, Labels: archLabels(arch)}, hosting.ForCaller(c, n))
 		switch {
 		case why != "":
 		case p.idle == nil && count >= maxBuilders:

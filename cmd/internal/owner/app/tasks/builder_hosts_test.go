@@ -37,7 +37,7 @@ func TestOnlyNodesThatTheOwnerTrustsBuild(t *testing.T) {
 			t.Errorf("%+v may build on %q, want %q", site, names, want)
 		}
 	}
-	onParis := appspec.Spec{Policy: appspec.Policy{Operators: []stmt.Key{paris.Key}}}
+	onParis := appspec.Spec{Operators: []stmt.Key{paris.Key}}
 	expect(packer.Site{}, appspec.Spec{}, "home") // on this machine
 	expect(packer.Site{Hosts: []string{client.AnyHost}}, appspec.Spec{}, "home")
 	expect(packer.Site{}, onParis, "paris")

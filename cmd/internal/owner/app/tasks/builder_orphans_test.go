@@ -22,11 +22,11 @@ func TestARetryGetsTheCacheOfAKilledBuild(t *testing.T) {
 		must(t, err)
 		task := guestwire.Task{ID: name, Source: builderSource, Created: time.Now().Unix()}
 		_, raws, err := au.Create(appspec.Spec{
-			Policy:   appspec.Policy{Name: name, Replicas: 1, Operators: []stmt.Key{node.Key}},
-			Settings: appspec.Settings{Pack: clienttest.SomePack, DiskBytes: builderDisk + minBuilderCache},
-			Orders:   appspec.Orders{Phase: appspec.PhaseRunning},
-			Env:      map[string]string{guestwire.TaskVariable: task.String()},
-			Labels:   map[string]string{nodelabel.Tasks: nodelabel.TasksRun},
+			Name: name, Replicas: 1, Operators: []stmt.Key{node.Key},
+			Pack: clienttest.SomePack, DiskBytes: builderDisk + minBuilderCache,
+			Phase:  appspec.PhaseRunning,
+			Env:    map[string]string{guestwire.TaskVariable: task.String()},
+			Labels: map[string]string{nodelabel.Tasks: nodelabel.TasksRun},
 		})
 		must(t, err)
 		_, err = c.API().Submit(ctx, raws)

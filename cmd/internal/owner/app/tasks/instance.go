@@ -65,16 +65,12 @@ func listIdleTasks(au *crdt.Author, source string) (idle []appspec.Spec) {
 func makeTaskSpec(source appspec.Spec, t guestwire.Task, r taskRequest) appspec.Spec {
 	suffix := "-run-" + t.ID[:6]
 	s := appspec.Spec{
-		Policy: appspec.Policy{
-			Name: source.Name[:min(len(source.Name), appspec.MaxWord-len(suffix))] + suffix, Replicas: 1, SSHKeys: source.SSHKeys,
-			Networks: source.Networks, Region: source.Region, Operators: source.Operators, AnyHost: source.AnyHost,
-			PackProofs: source.PackProofs, Grant: grant.Conditions(source.Grant),
-		},
-		Settings: appspec.Settings{
-			Pack: source.Pack, VCPU: source.VCPU, MemoryBytes: source.MemoryBytes, Reservation: source.Reservation,
-			DiskBytes: source.DiskBytes, GPU: source.GPU,
-		},
-		Orders: appspec.Orders{Phase: appspec.PhaseRunning},
+		Name: source.Name[:min(len(source.Name), appspec.MaxWord-len(suffix))] + suffix, Replicas: 1, SSHKeys: source.SSHKeys,
+		Networks: source.Networks, Region: source.Region, Operators: source.Operators, AnyHost: source.AnyHost,
+		PackProofs: source.PackProofs, Grant: grant.Conditions(source.Grant),
+		Pack: source.Pack, VCPU: source.VCPU, MemoryBytes: source.MemoryBytes, Reservation: source.Reservation,
+		DiskBytes: source.DiskBytes, GPU: source.GPU,
+		Phase: appspec.PhaseRunning,
 	}
 	s.Env = client.Edits{Set: map[string]string{guestwire.TaskVariable: t.String()}, Drop: appinfo.VolumesVariables}.ApplyTo(source.Env)
 	if r.Instance.Service != "" { // the node runs only that service of the pack

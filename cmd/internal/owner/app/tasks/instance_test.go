@@ -13,7 +13,7 @@ import (
 func TestTaskOfAnUndoneInstanceRunsTheReleaseThatServes(t *testing.T) {
 	r := shiptest.NewReleases(t)
 	r.ShipBroken()
-	task, err := signTask(t.Context(), r.Client, taskRequest{Request: Request{Instance: r.Instance()}}, false)
+	task, err := signTask(t.Context(), r.Client, taskRequest{Instance: r.Instance()}, false)
 	must(t, err)
 	_, err = r.State.Submit(t.Context(), task.statements...)
 	must(t, err)

@@ -14,7 +14,7 @@ func TestAReplicaThatNoNodeRunsStillHasItsData(t *testing.T) {
 		Desired: api.Desired{Replicas: 4}, Replicas: []api.Replica{{Slot: 0}},
 		Protection: []api.Protection{{Slot: 0, Holder: stmt.Key{1}}, {Slot: 2, Holder: stmt.Key{1}}, {Slot: 3}},
 	}
-	idle := findIdleSlots(i, []NodeDisk{{Disk: api.Disk{Slot: 1, State: api.DiskAside, HasData: true}}})
+	idle := findIdleSlots(i, []NodeDisk{{Slot: 1, State: api.DiskAside, HasData: true}})
 	if !slices.Equal(idle, []int{1, 2}) || !(DiskSurvey{Idle: idle}).HasData() {
 		t.Errorf("got the slots %v, want one with a disk that is set aside, and one with copies", idle)
 	}

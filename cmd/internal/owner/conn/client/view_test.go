@@ -16,7 +16,7 @@ func TestAVerifiedStatementVouchesForNoOtherBytesOrNetwork(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	_, raws, err := au.Create(appspec.Spec{Policy: appspec.Policy{Name: "web"}})
+	_, raws, err := au.Create(appspec.Spec{Name: "web"})
 	if err != nil {
 		t.Fatal(err)
 	}

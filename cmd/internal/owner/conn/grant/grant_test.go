@@ -55,7 +55,7 @@ func TestFlagsEditACopy(t *testing.T) {
 }
 
 func TestSlotsThatAreScaledAwayMayStartAnew(t *testing.T) {
-	before := appspec.Spec{Policy: appspec.Policy{Replicas: 3, Grant: &appspec.Grant{}}, Labels: map[string]string{nodelabel.Volumes: nodelabel.VolumesKept}}
+	before := appspec.Spec{Replicas: 3, Grant: &appspec.Grant{}, Labels: map[string]string{nodelabel.Volumes: nodelabel.VolumesKept}}
 	AllowOlder(&before, 0, 1)
 	after := before
 	after.Replicas = 1
@@ -67,7 +67,7 @@ func TestSlotsThatAreScaledAwayMayStartAnew(t *testing.T) {
 
 func TestMarksEndWithTheCopiesButVolumesStayFilled(t *testing.T) {
 	before := appspec.Spec{
-		Policy: appspec.Policy{Replicas: 2, Replicate: appspec.ReplicateSync, Grant: &appspec.Grant{}},
+		Replicas: 2, Replicate: appspec.ReplicateSync, Grant: &appspec.Grant{},
 		Labels: map[string]string{nodelabel.Volumes: nodelabel.VolumesKept},
 	}
 	RequireData(&before, 0)

@@ -305,7 +305,7 @@ func ForOtherOwner(ctx context.Context, c *client.Client, other stmt.Key) (clien
 	if err != nil {
 		return nil, err
 	}
-	list, err := Load(ctx, c, appspec.Spec{Owner: other, Policy: appspec.Policy{Operators: choice.Keys}})
+	list, err := Load(ctx, c, appspec.Spec{Owner: other, Operators: choice.Keys})
 	if err != nil {
 		return nil, err
 	}

@@ -63,11 +63,7 @@ func ParseVoters(text string) (Voters, error) {
 
 // PlacementOf returns the part of an instance's spec that decides which nodes may host it, and vote for it.
 func PlacementOf(i api.Instance) appspec.Spec {
-	return appspec.Spec{
-		ID: i.ID, Owner: i.Owner,
-		Policy: appspec.Policy{Name: i.Name, Voters: i.Spec.Voters, Operators: i.Spec.Operators},
-		Labels: i.Spec.Labels,
-	}
+	return appspec.Spec{ID: i.ID, Owner: i.Owner, Name: i.Name, Voters: i.Spec.Voters, Operators: i.Spec.Operators, Labels: i.Spec.Labels}
 }
 
 // ChooseVoters returns an instance's voters under a partition contract. s has its name, its hosts and its
@@ -145,7 +141,7 @@ func pickVoters(nodes []api.Node, w Voters, name string) ([]stmt.Key, error) {
 			})
 		}
 	}
-	order := place.Order(appspec.Spec{ID: name, Settings: appspec.Settings{VCPU: 1, MemoryBytes: 1, DiskBytes: 1}}, live)
+	order := place.Order(appspec.Spec{ID: name, VCPU: 1, MemoryBytes: 1, DiskBytes: 1}, live)
 	if len(order) == 0 {
 		return nil, usererr.Errorf(api.ExitFailed, "no node can vote on %s: all are down, draining, or unable to write to their disks", name).Hint("to list the nodes: {form node ls}").Hint("or name the voters with --voters")
 	}

@@ -66,10 +66,7 @@ func newWorld(t *testing.T) *world {
 	w.admit("two", stmt.RoleNode)
 	w.admit("olga", stmt.RoleOwner)
 	olga := w.author()
-	id, raws, err := olga.Create(appspec.Spec{
-		Policy:   appspec.Policy{Name: "app", Replicas: 2},
-		Settings: appspec.Settings{Pack: "bafyreigdyrzt5sfp7udm7hu76uh7y26nf3efuylqabf3oclgtqy55fbzdi"},
-	})
+	id, raws, err := olga.Create(appspec.Spec{Name: "app", Replicas: 2, Pack: "bafyreigdyrzt5sfp7udm7hu76uh7y26nf3efuylqabf3oclgtqy55fbzdi"})
 	w.submit(raws, err)
 	w.id = id
 	w.submit(olga.SetDevice(crdt.Device{Key: pub("laptop"), Name: "laptop", MeshKey: stmt.Key(w.laptop.PublicKey())}))

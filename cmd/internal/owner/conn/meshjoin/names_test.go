@@ -7,7 +7,6 @@ import (
 	"testing"
 
 	"github.com/formthefog/formation/cmd/internal/owner/conn/meshagent"
-	"github.com/formthefog/formation/cmd/internal/protocol/meshpeers"
 	"github.com/formthefog/formation/crdt/names"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/wg/dns"
@@ -34,7 +33,7 @@ func TestNamesAndHostKeys(t *testing.T) {
 
 	const key = "ssh-ed25519 AAAAC3NzaC1lZDI1NTE5AAAAIAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAA"
 	peer := func(address netip.Addr, hostKey string) meshagent.Peer {
-		return meshagent.Peer{Peer: meshpeers.Peer{Routed: []netip.Addr{address}}, SSHHostKey: hostKey}
+		return meshagent.Peer{Routed: []netip.Addr{address}, SSHHostKey: hostKey}
 	}
 	is("a host can give a key only to the names of its replica", knownHostsLines(all, []meshagent.Peer{peer(zero.Addr6, ""), peer(one.Addr6, key+" comment\n* "+key)}),
 		"web.OWNER.zone,web.zone "+key)

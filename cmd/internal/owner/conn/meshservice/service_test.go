@@ -32,7 +32,7 @@ func newMachine(t *testing.T) (Machine, Files) {
 }
 
 func service(name string) Service {
-	return Service{Join: meshjoin.Join{Interface: name, Zone: "dev.formation.cloud"}}
+	return Service{Interface: name, Zone: "dev.formation.cloud"}
 }
 
 func TestInstallAndRemove(t *testing.T) {

@@ -56,7 +56,7 @@ func OpensPort(present, next appspec.Spec) bool {
 func RefuseOpenedPort(ctx context.Context, c *client.Client, i api.Instance, pack string) error {
 	return c.WithStore(ctx, func(s *store.Store) error {
 		readPorts := func(pack string) appspec.Spec {
-			spec := appspec.Spec{Settings: appspec.Settings{Expose: i.Spec.Expose}}
+			spec := appspec.Spec{Expose: i.Spec.Expose}
 			if root := c.FindRoot(ctx, s, pack); root != nil {
 				edit.SetSpecPack(&spec, cid.Undef, root)
 			}

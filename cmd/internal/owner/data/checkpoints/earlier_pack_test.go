@@ -8,7 +8,7 @@ import (
 
 func TestOnlyThePortsOfAReleaseDecideWhetherItOpensOne(t *testing.T) {
 	spec := func(port string, isPrivate bool) appspec.Spec {
-		return appspec.Spec{Settings: appspec.Settings{Expose: []string{port}}, Policy: appspec.Policy{Private: isPrivate}}
+		return appspec.Spec{Expose: []string{port}, Private: isPrivate}
 	}
 	for _, isPrivate := range []bool{false, true} {
 		if OpensPort(spec("80/tcp public", isPrivate), spec("80/tcp public", !isPrivate)) {

@@ -228,7 +228,7 @@ func useLatestAccess(ctx context.Context, c *client.Client, p *Plan, r grant.Rec
 			revived = append(revived, "the host "+k.String())
 		}
 	}
-	for _, reader := range readers.ListKeys(nil, appspec.Spec{Policy: appspec.Policy{SSHKeys: appinfo.MissingFrom(saved.SSHKeys, own.SSHKeys)}}) {
+	for _, reader := range readers.ListKeys(nil, appspec.Spec{SSHKeys: appinfo.MissingFrom(saved.SSHKeys, own.SSHKeys)}) {
 		revived = append(revived, "the SSH key "+reader.Name)
 	}
 	if err == nil && len(revived) > 0 {

@@ -102,7 +102,7 @@ func PlanDeleted(ctx context.Context, c *client.Client, h client.Ref, to Target)
 		p.deleted.LeftVolumes = api.LeftVolumes{ID: pending.ID, Pack: i.Pack, Secrets: spec.HeldFor}
 		for slot := p.Slot + 1; slot < spec.Replicas; slot++ {
 			if r := spec.Restores[slot]; !r.On.IsZero() && appinfo.AwaitsData(spec, i, slot) {
-				p.further = append(p.further, deletedVolumes{node: r.On, LeftVolumes: api.LeftVolumes{ID: r.ID, Slot: slot}})
+				p.further = append(p.further, deletedVolumes{node: r.On, ID: r.ID, Slot: slot})
 			}
 		}
 		replicas = spec.Replicas
@@ -315,7 +315,7 @@ func nameOfDeleted(ctx context.Context, c *client.Client, h client.Ref, records 
 // They must include the node that has kept its volumes. A resumed restore without a choice keeps the
 // instance on that node.
 func chooseHostsOfDeleted(ctx context.Context, c *client.Client, p *Plan) (hosts hosting.Choice, err error) {
-	s := appspec.Spec{Policy: appspec.Policy{Name: p.Name}}
+	s := appspec.Spec{Name: p.Name}
 	if s.Owner, err = c.Owner(); err != nil {
 		return hosts, err
 	}

@@ -329,7 +329,7 @@ func findUnused(ctx context.Context, c *client.Client, h client.Ref, s appspec.S
 			return o.Slot == d.Slot && o.Node != d.Node && o.State == api.DiskVolumes && o.HasData
 		})
 		if d.State == api.DiskVolumesLeft && d.Bytes > 0 && isReplaced && (h.Slot < 0 || h.Slot == d.Slot) && (found.ID == "" || appinfo.CompareTimes(d.Since, found.Since) > 0) {
-			found = deletedVolumes{node: d.Node, LeftVolumes: api.LeftVolumes{ID: appspec.VMID(s.ID, d.Slot), Name: s.Name, Slot: d.Slot, Pack: s.Pack, Bytes: d.Bytes, Used: d.Used, Since: d.Since}}
+			found = deletedVolumes{node: d.Node, ID: appspec.VMID(s.ID, d.Slot), Name: s.Name, Slot: d.Slot, Pack: s.Pack, Bytes: d.Bytes, Used: d.Used, Since: d.Since}
 		}
 	}
 	if found.ID != "" {

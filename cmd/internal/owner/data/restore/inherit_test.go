@@ -39,10 +39,10 @@ func TestARestoreGetsTheLaterProtection(t *testing.T) {
 		return id
 	}
 	type keys = []stmt.Key
-	web := create(appspec.Spec{Policy: appspec.Policy{Name: "web", Operators: keys{b}}, Domains: []string{"web.test"}}, "later", true)
-	live := create(appspec.Spec{Policy: appspec.Policy{Name: "live", Operators: keys{a}}}, "present", false)
-	open := create(appspec.Spec{Policy: appspec.Policy{Name: "open"}}, "", false)
-	vault := create(appspec.Spec{Policy: appspec.Policy{Name: "vault", Operators: keys{b}, Grant: custody.NewGrant(1, false)}}, "", true)
+	web := create(appspec.Spec{Name: "web", Operators: keys{b}, Domains: []string{"web.test"}}, "later", true)
+	live := create(appspec.Spec{Name: "live", Operators: keys{a}}, "present", false)
+	open := create(appspec.Spec{Name: "open"}, "", false)
+	vault := create(appspec.Spec{Name: "vault", Operators: keys{b}, Grant: custody.NewGrant(1, false)}, "", true)
 
 	for name, want := range map[string]struct {
 		saved             appspec.Spec
@@ -92,10 +92,7 @@ func TestARestoreGetsTheLaterProtection(t *testing.T) {
 		}
 	}
 
-	saved := appspec.Spec{
-		ID:     vault,
-		Policy: appspec.Policy{Name: "vault", Operators: keys{a, b}, SSHKeys: []string{"removed"}, Grant: custody.NewGrant(1, true)},
-	}
+	saved := appspec.Spec{ID: vault, Name: "vault", Operators: keys{a, b}, SSHKeys: []string{"removed"}, Grant: custody.NewGrant(1, true)}
 	p := &Plan{Source: backup.Describe(saved, 0), Name: "vault", from: &diskSource{id: vault, epoch: 1, grant: saved.Grant}}
 	must(t, planConfidentialRestore(t.Context(), n.Dial(), p))
 	if got := p.savedSpec(); p.grant.Simulated || len(got.SSHKeys) > 0 || !slices.Equal(got.Operators, keys{b}) {

@@ -70,10 +70,9 @@ func (p *Plan) makeShipRequest(ctx context.Context, c *client.Client, s *store.S
 	}
 	// The ship and adoptPolicy check these against the present swarm.
 	spec.Disk, spec.Voters, spec.Domains, spec.Jobs, spec.Backups = "", nil, nil, nil, appspec.Backups{}
-	r = ship.Request{Intent: ship.ForRestore(&spec), Secrets: p.secrets, Domains: owndomain.ForRestore(ctx, saved.Domains, saved.Name, p.Name), Settings: ship.Settings{
+	r = ship.Request{Intent: ship.ForRestore(&spec), Secrets: p.secrets, Domains: owndomain.ForRestore(ctx, saved.Domains, saved.Name, p.Name),
 		Env: to.Env, Labels: to.Labels, Region: to.Region, SSHKeys: saved.SSHKeys, Replicate: to.Replicate, On: to.On, Fence: to.Fence, Reach: to.Reach,
-		Voters: hosting.Voters{Count: cmp.Or(p.Source.Settings, &backup.Settings{}).Voters},
-	}}
+		Voters: hosting.Voters{Count: cmp.Or(p.Source.Settings, &backup.Settings{}).Voters}}
 	if p.deleted != nil {
 		p.hosts.Apply(&spec)
 		r.Nodes, r.On = []stmt.Key{p.deleted.node}, nil

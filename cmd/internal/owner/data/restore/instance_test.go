@@ -14,12 +14,9 @@ func TestOnlyReplicasThatRunWaitForABackup(t *testing.T) {
 		scaledTo int
 		want     []int
 	}{
-		{"three replicas", appspec.Spec{Policy: appspec.Policy{Replicas: 3}}, 3, []int{1, 2}},
-		{"scaled down since", appspec.Spec{Policy: appspec.Policy{Replicas: 3}}, 2, []int{1}},
-		{"fenced, with two standbys", appspec.Spec{
-			Policy:   appspec.Policy{Replicas: 3},
-			Settings: appspec.Settings{Partition: appspec.PartitionFence},
-		}, 3, nil},
+		{"three replicas", appspec.Spec{Replicas: 3}, 3, []int{1, 2}},
+		{"scaled down since", appspec.Spec{Replicas: 3}, 2, []int{1}},
+		{"fenced, with two standbys", appspec.Spec{Replicas: 3, Partition: appspec.PartitionFence}, 3, nil},
 	} {
 		t.Run(tc.name, func(t *testing.T) {
 			s := tc.spec

@@ -24,7 +24,7 @@ func TestRollbackToADiskThatIsElsewhere(t *testing.T) {
 	here, there := stmt.Key{1}, stmt.Key{2}
 	disk := func(node stmt.Key, slot int, since int64) client.NodeDisk {
 		at := time.Unix(since, 0)
-		return client.NodeDisk{Node: node, Disk: api.Disk{Name: "x", State: api.DiskAside, Slot: slot, Since: &at, Pack: clienttest.SomePack}}
+		return client.NodeDisk{Node: node, Name: "x", State: api.DiskAside, Slot: slot, Since: &at, Pack: clienttest.SomePack}
 	}
 	one := api.Instance{Name: "web", Replicas: []api.Replica{{Node: here}}}
 	one.Desired.Replicas = 1
@@ -63,12 +63,12 @@ func TestLatestCheckpointsOfARelease(t *testing.T) {
 		return &at
 	}
 	checkpoint := func(slot int, name, pack string, hour int) client.NodeDisk {
-		return client.NodeDisk{Disk: api.Disk{Slot: slot, Name: name, Pack: pack, State: api.DiskCheckpoint, Since: at(hour)}}
+		return client.NodeDisk{Slot: slot, Name: name, Pack: pack, State: api.DiskCheckpoint, Since: at(hour)}
 	}
 	all := []client.NodeDisk{
 		checkpoint(0, "early", "v1", 1), checkpoint(0, "last", "v1", 3), checkpoint(0, "hour", "v1", 2), checkpoint(0, "later", "v2", 4),
 		checkpoint(0, "before-20260101-060000", "v1", 6), checkpoint(0, "before-restore-20260101-070000", "v1", 7),
-		checkpoint(0, "before-takeover-20260101-050000", "v1", 5), checkpoint(1, "before-sale", "v1", 2), checkpoint(2, "unknown", "", 2), {Disk: api.Disk{Slot: 3, Pack: "v1", State: api.DiskAside, Since: at(9)}},
+		checkpoint(0, "before-takeover-20260101-050000", "v1", 5), checkpoint(1, "before-sale", "v1", 2), checkpoint(2, "unknown", "", 2), {Slot: 3, Pack: "v1", State: api.DiskAside, Since: at(9)},
 	}
 	got := latestCheckpoints(all, "v1")
 	if len(got) != 2 || got[0].Name != "last" || got[1].Name != "before-sale" || len(latestCheckpoints(all, "")) != 0 {
@@ -81,7 +81,7 @@ func TestFormerDisks(t *testing.T) {
 	t.Parallel()
 	disk := func(name, pack, state string, hour int) client.NodeDisk {
 		at := time.Date(2026, 1, 1, hour, 0, 0, 0, time.UTC)
-		return client.NodeDisk{Disk: api.Disk{Name: name, Pack: pack, State: state, Since: &at}}
+		return client.NodeDisk{Name: name, Pack: pack, State: state, Since: &at}
 	}
 	all := []client.NodeDisk{
 		disk("now", "v3", api.DiskInUse, 9),

@@ -219,7 +219,7 @@ func TestRollbackWithoutTheFormerSecretsIsRefusedUntilTheyAreSet(t *testing.T) {
 
 func TestCommitAfterAnUndoBuildsOnTheReleaseThatServes(t *testing.T) {
 	r := shiptest.NewReleases(t)
-	r.Ship("first try", ship.Request{Settings: ship.Settings{Env: client.Edits{Set: map[string]string{"A": "1"}}}})
+	r.Ship("first try", ship.Request{Env: client.Edits{Set: map[string]string{"A": "1"}}})
 	broken, i := r.ShipBroken(), r.Instance()
 	if got := appinfo.ServingPack(i); got != r.First.Pack {
 		t.Errorf("the history starts at %s", got)
@@ -255,10 +255,10 @@ func TestACommitIsStaleOnceTheUndoneReleaseServes(t *testing.T) {
 
 func TestAPlanAfterAnUndoneReleaseNamesWhatItKeepsOfThatRelease(t *testing.T) {
 	r := shiptest.NewReleases(t)
-	r.Ship("first try", ship.Request{Settings: ship.Settings{Env: client.Edits{Set: map[string]string{"A": "1", "B": "2"}}}})
+	r.Ship("first try", ship.Request{Env: client.Edits{Set: map[string]string{"A": "1", "B": "2"}}})
 	r.ShipBroken()
 	ctx, heard := clienttest.Listen(t)
-	p, err := ship.NewPlan(ctx, r.Client, ship.Request{Name: "web", Pack: clienttest.PutPack(t, r.Client, "mended"), Settings: ship.Settings{Env: client.Edits{Set: map[string]string{"B": "2"}}}})
+	p, err := ship.NewPlan(ctx, r.Client, ship.Request{Name: "web", Pack: clienttest.PutPack(t, r.Client, "mended"), Env: client.Edits{Set: map[string]string{"B": "2"}}})
 	must(t, err)
 	if p.Serving.Pack != r.First.Pack || len(p.Serving.Env) != len(r.First.Env) {
 		t.Errorf("the release that serves is %+v", p.Serving)
@@ -269,8 +269,8 @@ func TestAPlanAfterAnUndoneReleaseNamesWhatItKeepsOfThatRelease(t *testing.T) {
 }
 
 func TestARollbackReplacesADiskOnlyWhereTheReleaseStillRuns(t *testing.T) {
-	previous := appspec.Spec{Settings: appspec.Settings{Pack: "bafyreiga2o5b2veasi7upx4pb7ilozfu3vchetin6gqavqbi3ea64jpaum"}}
-	latest := appspec.Spec{Settings: appspec.Settings{Pack: "new", Disk: "new"}}
+	previous := appspec.Spec{Pack: "bafyreiga2o5b2veasi7upx4pb7ilozfu3vchetin6gqavqbi3ea64jpaum"}
+	latest := appspec.Spec{Pack: "new", Disk: "new"}
 	if err := latest.SetFallback(&previous, nil, time.Minute); err != nil {
 		t.Fatal(err)
 	}

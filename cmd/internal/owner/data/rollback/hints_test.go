@@ -53,7 +53,7 @@ func TestChangeOfHostsWarnsOfDisksThatStayBehind(t *testing.T) {
 	}{{api.DiskAside, []stmt.Key{oslo}, true}, {api.DiskAside, []stmt.Key{oslo, lima}, false}, {api.DiskInUse, []stmt.Key{oslo}, false}} {
 		n.DiskList.Store([]api.Disk{{State: tt.disk}})
 		ctx, heard := clienttest.Listen(t)
-		next, err := hosting.Load(ctx, c, appspec.Spec{Policy: appspec.Policy{Operators: tt.hosts}})
+		next, err := hosting.Load(ctx, c, appspec.Spec{Operators: tt.hosts})
 		must(t, errors.Join(err, hosting.WarnDisksLeftBehind(ctx, c, db, next)))
 		if got := strings.Join(heard.Texts(progress.TypeWarning), "\n"); strings.Contains(got, "earlier releases of db stay on lima") != tt.warns {
 			t.Errorf("a disk that is %s, and %d hosts: %q", tt.disk, len(tt.hosts), got)

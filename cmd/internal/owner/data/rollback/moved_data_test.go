@@ -59,7 +59,7 @@ func TestOlderDiskIsNotChosenIfAFormerHolderHasALaterOne(t *testing.T) {
 	disks, err := Disks(h.Ctx, h.Client, h.Now())
 	must(t, err)
 	disks.Silent = nil
-	disks.Disks = append(disks.Disks, client.NodeDisk{Node: h.B.Key, Disk: api.Disk{Name: "later", State: api.DiskAside, Pack: clienttest.SomePack, Since: shiptest.HoursAgo(1)}})
+	disks.Disks = append(disks.Disks, client.NodeDisk{Node: h.B.Key, Name: "later", State: api.DiskAside, Pack: clienttest.SomePack, Since: shiptest.HoursAgo(1)})
 	_, err = restoreDisk(h.Ctx, h.Client, DiskRestoreRequest{Instance: h.Now()}, disks)
 	h.WantError(err, "the latest disk of db/0 stayed on b")
 }
@@ -67,7 +67,7 @@ func TestOlderDiskIsNotChosenIfAFormerHolderHasALaterOne(t *testing.T) {
 func TestNoMoveToADiskIsAdvisedWhileAFormerHolderIsSilent(t *testing.T) {
 	h := shiptest.NewHolder(t)
 	h.Dead.Store(h.B.Key, true)
-	left := client.NodeDisk{Node: stmt.KeyOf(clienttest.Key(11)), Disk: api.Disk{Name: "first", State: api.DiskAside, Pack: h.FirstPack, Since: shiptest.HoursAgo(1)}}
+	left := client.NodeDisk{Node: stmt.KeyOf(clienttest.Key(11)), Name: "first", State: api.DiskAside, Pack: h.FirstPack, Since: shiptest.HoursAgo(1)}
 	here := client.NodeDisk{Node: h.A.Key, Disk: left.Disk}
 	here.Since = shiptest.HoursAgo(5)
 	const want = "a later disk of db/0 may be on a node that does not answer: b"

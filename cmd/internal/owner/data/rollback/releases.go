@@ -74,7 +74,7 @@ func listRollbackSteps(ctx context.Context, c *client.Client, i api.Instance, sp
 		}), kept...)
 		slices.SortStableFunc(former, func(x, y client.NodeDisk) int { return -appinfo.CompareTimes(x.Since, y.Since) })
 		for _, pack := range parents[min(len(former), len(parents)):] {
-			former = append(former, client.NodeDisk{Disk: api.Disk{Pack: pack}})
+			former = append(former, client.NodeDisk{Pack: pack})
 		}
 		for _, d := range former {
 			step := Step{Pack: d.Pack, Disks: DisksEmpty, RanUntil: d.Since, disk: d, undoesCommit: slices.Contains(parents, d.Pack)}
@@ -116,7 +116,7 @@ func listReleasesOnDisk(ctx context.Context, c *client.Client, s *store.Store, h
 		if isListed || h.HasFailed(at) || release.DiskOf(h[at].Spec) != name || packs.HaveSameFiles(ctx, c, s, later, pack) {
 			continue
 		}
-		later, out = pack, append(out, client.NodeDisk{Disk: api.Disk{Name: name, State: api.DiskInUse, Pack: pack, Since: &h[at+1].Time}})
+		later, out = pack, append(out, client.NodeDisk{Name: name, State: api.DiskInUse, Pack: pack, Since: &h[at+1].Time})
 	}
 	return out
 }
@@ -151,7 +151,7 @@ func Releases(ctx context.Context, c *client.Client, i api.Instance) (list []Rel
 	}
 	add := func(pack, state string, back int) {
 		if !slices.ContainsFunc(list, func(o Release) bool { return o.Pack == pack }) {
-			list = append(list, Release{ReleaseRecord: edit.ReleaseRecord{Pack: pack, State: state, Changes: []release.Change{}}, Back: back})
+			list = append(list, Release{Pack: pack, State: state, Changes: []release.Change{}, Back: back})
 		}
 	}
 	for _, step := range h.Steps {

@@ -100,7 +100,7 @@ func replicasOn(ctx context.Context, c *client.Client, node stmt.Key, idle bool)
 				}
 			}
 			if r.Node == node && (needsItsNode(i, r) || idle) {
-				named := appspec.Spec{ID: i.ID, Owner: i.Owner, Policy: appspec.Policy{Operators: i.Spec.Operators}, Labels: i.Spec.Labels}
+				named := appspec.Spec{ID: i.ID, Owner: i.Owner, Operators: i.Spec.Operators, Labels: i.Spec.Labels}
 				p, _ := i.ProtectionOf(r.Slot)
 				out = append(out, remainingReplica{i.Name, appinfo.KeepsData(i, r) && !i.HasCopies(), i.HasCopies(), p.LacksRoom, r, hosts, named})
 			}

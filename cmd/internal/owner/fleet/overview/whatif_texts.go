@@ -63,7 +63,7 @@ func (o Outcome) Fates() (all []Fate) {
 }
 
 func (n narrator) describeRootKey(forecast plan.Forecast) []NetworkFate {
-	f := NetworkFate{Fate: Fate{Severity: Notice, Name: n.dying, Remedies: []Remedy{}}, Kind: KindRootKey}
+	f := NetworkFate{Severity: Notice, Name: n.dying, Remedies: []Remedy{}, Kind: KindRootKey}
 	switch others := forecast.RootKeyNodes; {
 	case forecast.HasRootKey && len(others) > 0:
 		f.Text = fmt.Sprintf("%s has the network's root key, and %s reports that it has the key too", n.dying, n.names.Show(others[0]))
@@ -292,7 +292,7 @@ func (t *othersTally) addCopy(c plan.CopyForecast) {
 
 // describeOthers returns one line for all of them, or none. word names the dying node in a command.
 func (n narrator) describeOthers(t othersTally, word string) []NetworkFate {
-	f := NetworkFate{Fate: Fate{Severity: Notice, Name: n.dying}, Kind: KindOtherOwners}
+	f := NetworkFate{Severity: Notice, Name: n.dying, Kind: KindOtherOwners}
 	var parts []string
 	add := func(severity Severity, count int, noun, words string) {
 		if count == 0 {

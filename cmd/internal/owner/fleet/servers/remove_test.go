@@ -63,7 +63,7 @@ func TestRemovalNamesTheDisksThatARollbackNeeds(t *testing.T) {
 	warning := []string{"warns the set-aside disks and checkpoints of web"}
 	for state, want := range map[string][]string{api.DiskInUse: nil, api.DiskVolumes: nil, api.DiskAside: warning, api.DiskCheckpoint: warning, api.DiskVolumesLeft: warning} {
 		var w weigher
-		w.addEarlierDisks(api.Instance{Name: "web"}, []client.NodeDisk{{Disk: api.Disk{State: state}}})
+		w.addEarlierDisks(api.Instance{Name: "web"}, []client.NodeDisk{{State: state}})
 		requireVerdict(t, state, w.load, want...)
 	}
 }

@@ -137,7 +137,7 @@ func TestIngressIsChosenOnce(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		p := AddPlan{server: &server{facts: c.facts}, settings: s, bySSH: []netip.Addr{netip.MustParseAddr(c.ssh)}, membership: membership{founds: c.founds, isNew: !c.isOld}}
+		p := AddPlan{server: &server{facts: c.facts}, settings: s, bySSH: []netip.Addr{netip.MustParseAddr(c.ssh)}, founds: c.founds, isNew: !c.isOld}
 		err = p.planIngress(t.Context())
 		p.planPublicAddress(t.Context())
 		p.settings.withdrawPublicAddress() // as for an older formd
@@ -155,7 +155,7 @@ func TestPlanListsANewOperator(t *testing.T) {
 		if err := s.loadSettings(); err != nil {
 			t.Fatal(err)
 		}
-		p := AddPlan{server: s, settings: settings{Config: s.cfg}, membership: membership{owner: owner}}
+		p := AddPlan{server: s, settings: settings{Config: s.cfg}, owner: owner}
 		if err := p.planSettings(t.Context()); err != nil || strings.Contains(fmt.Sprint(p.Steps), "make your key an operator") != isListed {
 			t.Errorf("owner %s: %q, %v", owner, p.Steps, err)
 		}

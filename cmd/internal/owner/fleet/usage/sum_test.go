@@ -49,7 +49,7 @@ type node struct {
 }
 
 func newNode(t *testing.T, number byte, cpu ...uint64) *node {
-	n := &node{source: source{key: stmt.KeyOf(testKey(number)), name: fmt.Sprint("node", number)}, cpu: cpu}
+	n := &node{key: stmt.KeyOf(testKey(number)), name: fmt.Sprint("node", number), cpu: cpu}
 	n.server = httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		var answer any = api.Self{}
 		if r.URL.Path != "/v1/node" {
@@ -77,7 +77,7 @@ func (n *node) sign(t *testing.T, key ed25519.PrivateKey) (raws [][]byte) {
 	for i := range len(n.cpu) + 1 {
 		r := receipt.Receipt{Network: network, Owner: owner, Seq: uint64(i + 1), Prev: prev, From: hour(i).Unix(), To: hour(i + 1).Unix(), Open: i == len(n.cpu)}
 		if !r.Open {
-			r.Lines = []receipt.Line{{Subject: receipt.Subject{Instance: strings.Repeat("a", 32), Source: receipt.Measured}, Amounts: receipt.Amounts{CPUMillis: 1000 * n.cpu[i]}}}
+			r.Lines = []receipt.Line{{Instance: strings.Repeat("a", 32), Source: receipt.Measured, CPUMillis: 1000 * n.cpu[i]}}
 		}
 		s, err := receipt.Sign(key, r)
 		must(t, err)

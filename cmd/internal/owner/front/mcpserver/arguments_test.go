@@ -9,7 +9,7 @@ import (
 )
 
 func TestArgumentsAreReadAsClientsSendThem(t *testing.T) {
-	want := shipInput{Name: "7", Replicas: 2, Env: map[string]string{"PORT": "80", "DEBUG": "true"}, Public: []string{"80"}, waiting: waiting{Wait: new(true)}}
+	want := shipInput{Name: "7", Replicas: 2, Env: map[string]string{"PORT": "80", "DEBUG": "true"}, Public: []string{"80"}, Wait: new(true)}
 	for _, arguments := range []string{
 		`{"name": "7", "replicas": 2, "env": {"PORT": "80", "DEBUG": "true"}, "public": ["80"], "wait": true}`,
 		`{"name": 7, "replicas": 2.0, "env": {"PORT": 80, "DEBUG": true}, "public": [80], "wait": true, "cpus": 0, "path": null, "volumes": null}`,

@@ -28,7 +28,7 @@ func TestThePersonLearnsWhichReplicasGetNoCheckpoint(t *testing.T) {
 		for slot, phase := range strings.Fields(c.phases) {
 			i.Desired.Replicas++
 			i.Replicas = append(i.Replicas, api.Replica{Slot: slot, Phase: phase})
-			survey.Disks = append(survey.Disks, client.NodeDisk{Disk: api.Disk{Slot: slot, State: c.disk, HasData: true}})
+			survey.Disks = append(survey.Disks, client.NodeDisk{Slot: slot, State: c.disk, HasData: true})
 		}
 		if replicas, got := planCheckpoint(i, survey, c.rights); len(replicas) != c.saved || !strings.Contains(got, c.want) {
 			t.Errorf("%s: %d replicas, %q", c.phases, len(replicas), got)

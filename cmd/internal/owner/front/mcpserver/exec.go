@@ -84,8 +84,8 @@ func runCommand(ctx context.Context, c *client.Client, i api.Instance, h client.
 	}
 	stdout, stderr := bounded.Tail{Max: keptOutput}, bounded.Tail{Max: keptOutput}
 	command := guests.Command{
-		ExecRequest: guestwire.ExecRequest{Argv: in.Command, User: in.User, Workdir: in.Workdir},
-		IO:          guestwire.ExecIO{Stdout: &stdout, Stderr: &stderr},
+		Argv: in.Command, User: in.User, Workdir: in.Workdir,
+		IO: guestwire.ExecIO{Stdout: &stdout, Stderr: &stderr},
 	}
 	if in.Stdin != "" {
 		command.IO.Stdin = strings.NewReader(in.Stdin)
@@ -129,8 +129,8 @@ func readSecrets(ctx context.Context, c *client.Client, i api.Instance, h client
 	}
 	stdout, stderr := bounded.Tail{Max: keptOutput}, bounded.Tail{Max: keptOutput}
 	code, err := guests.RunCommand(ctx, c, i, h, guests.Command{
-		ExecRequest: guestwire.ExecRequest{Argv: []string{"sh", "-c", printSecrets}, User: "root", Workdir: "/"},
-		IO:          guestwire.ExecIO{Stdout: &stdout, Stderr: &stderr},
+		Argv: []string{"sh", "-c", printSecrets}, User: "root", Workdir: "/",
+		IO: guestwire.ExecIO{Stdout: &stdout, Stderr: &stderr},
 	})
 	if err != nil {
 		return nil, err

@@ -67,18 +67,18 @@ func TestDataIsProtectedOrTheChangeIsRefused(t *testing.T) {
 			case strings.Contains(c.has, "silent"):
 				survey.Silent = []stmt.Key{node}
 			case c.has == "left":
-				i.Replicas, survey.Disks = nil, []client.NodeDisk{{Disk: api.Disk{State: api.DiskAside}}}
+				i.Replicas, survey.Disks = nil, []client.NodeDisk{{State: api.DiskAside}}
 			case strings.Contains(c.has, "idle"):
 				i.Replicas, survey.Idle = nil, append(survey.Idle, slot)
 			default:
-				survey.Disks = append(survey.Disks, client.NodeDisk{Disk: api.Disk{Slot: slot, Name: "d1", State: api.DiskInUse, HasData: c.has != ""}})
+				survey.Disks = append(survey.Disks, client.NodeDisk{Slot: slot, Name: "d1", State: api.DiskInUse, HasData: c.has != ""})
 			}
 		}
 		if strings.Contains(c.has, "written") {
 			i.Replicas[0].Written = codes.WrittenData
 		}
 		if strings.Contains(c.has, "unused") {
-			survey.Disks = append(survey.Disks, client.NodeDisk{Node: node, Disk: api.Disk{Slot: c.replicas - 1, State: api.DiskVolumesLeft, HasData: true}})
+			survey.Disks = append(survey.Disks, client.NodeDisk{Node: node, Slot: c.replicas - 1, State: api.DiskVolumesLeft, HasData: true})
 		}
 		if strings.Contains(c.has, "copies") {
 			i.Spec.Replicate, i.Protection = "sync", []api.Protection{{Wanted: 2, Copies: []api.Copy{{}}, Holder: node}}
@@ -99,7 +99,7 @@ func TestDataIsProtectedOrTheChangeIsRefused(t *testing.T) {
 
 func TestTheQuestionBeforeADeletionNamesTheCheckpoints(t *testing.T) {
 	i := api.Instance{Name: "db", Desired: api.Desired{Replicas: 1}, Replicas: []api.Replica{{Ready: true}}}
-	survey := client.DiskSurvey{Disks: []client.NodeDisk{{Disk: api.Disk{Name: "golden", State: api.DiskCheckpoint}}}}
+	survey := client.DiskSurvey{Disks: []client.NodeDisk{{Name: "golden", State: api.DiskCheckpoint}}}
 	p, err := (&Server{}).planProtection(risk{instance: i, deletes: true}, survey, client.OwnersRights)
 	must(t, err)
 	if !strings.Contains(strings.Join(p.explains, " "), "No backup has its checkpoints, which are deleted for good") {

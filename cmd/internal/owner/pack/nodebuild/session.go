@@ -152,7 +152,7 @@ func (s *Session) Execute(ctx context.Context, o build.Options) (*build.Built, e
 		return nil, fmt.Errorf("base %s: %w", o.Base, err)
 	}
 	f := &formfileJob{File: withoutSettings(*o.File), Path: o.Formfile, BaseID: o.Base.String(), Rootfs: base.Rootfs, Image: o.Image, Lock: o.Lock}
-	j := &job{request: request{Formfile: f, NoCache: o.NoCache, Rebuild: o.Rebuild != nil}}
+	j := &job{Formfile: f, NoCache: o.NoCache, Rebuild: o.Rebuild != nil}
 	j.addFiles(o.Context, selected.Files)
 	j.addImages(s.cfg.Store, o.Image...)
 	if o.File.Image == "" {
@@ -210,7 +210,7 @@ func (s *Session) BuildImage(ctx context.Context, o build.ImageOptions) (*build.
 	if err != nil {
 		return nil, err
 	}
-	j := &job{request: request{Image: &imageJob{flatten(o.Plan), o.Dockerfile, selected.IgnoreFile}, NoCache: o.NoCache, Rebuild: o.Offline}}
+	j := &job{Image: &imageJob{flatten(o.Plan), o.Dockerfile, selected.IgnoreFile}, NoCache: o.NoCache, Rebuild: o.Offline}
 	j.addFiles(o.Context, selected.Files)
 	for _, n := range j.Image.Plan {
 		j.addImages(s.cfg.Store, n.Node.Image...)
@@ -322,7 +322,7 @@ func (s *Session) Squash(ctx context.Context, image *os.File, latest int64, writ
 	if err != nil {
 		return err
 	}
-	j := &job{request: request{Squash: &squashJob{blob{sum.Sum(nil), size}, latest}}}
+	j := &job{Squash: &squashJob{blob{sum.Sum(nil), size}, latest}}
 	j.addBlob(j.Squash.Tar, source{"the files of a layer", func() (*os.File, error) { return os.Open(tar.Name()) }})
 	built, err := s.build(ctx, j, nil, nil)
 	if err != nil {

@@ -18,7 +18,6 @@ import (
 	"github.com/formthefog/formation/internal/testing/imagetest"
 	"github.com/formthefog/formation/store"
 	"github.com/formthefog/formation/store/rootnode"
-	"github.com/formthefog/formation/store/run"
 )
 
 const (
@@ -90,7 +89,7 @@ func TestBillIsCycloneDX(t *testing.T) {
 }
 
 func TestLayersStackAsInTheGuest(t *testing.T) {
-	image := rootnode.RunConfig{Settings: run.Settings{Image: "alpine"}}
+	image := rootnode.RunConfig{Image: "alpine"}
 	opaque := map[string]string{squashfs.XattrPrefix + "trusted.overlay.opaque": "y"}
 	for name, c := range map[string]struct {
 		cfg    rootnode.RunConfig
@@ -99,8 +98,8 @@ func TestLayersStackAsInTheGuest(t *testing.T) {
 	}{
 		"the base shows through":    {layers: []layer{file("var/lib/other", "")}, want: []string{"bash"}},
 		"the topmost wins":          {layers: []layer{file(dpkgStatus, appStatus), file(dpkgStatus, baseStatus)}, want: []string{"libstdc++6"}},
-		"a whiteout hides":          {layers: []layer{{Header: tar.Header{Name: "var/lib/dpkg", Typeflag: tar.TypeChar}}}},
-		"an opaque folder hides":    {layers: []layer{{Header: tar.Header{Name: "var/lib/", Typeflag: tar.TypeDir, PAXRecords: opaque}}}},
+		"a whiteout hides":          {layers: []layer{{Name: "var/lib/dpkg", Typeflag: tar.TypeChar}}},
+		"an opaque folder hides":    {layers: []layer{{Name: "var/lib/", Typeflag: tar.TypeDir, PAXRecords: opaque}}},
 		"an image ignores the base": {image, []layer{file(apkDatabase, apkText)}, []string{"musl", "ssl_client"}},
 	} {
 		if _, got, err := describe(t, c.cfg, "", c.layers...); err != nil || !slices.Equal(got, c.want) {
@@ -110,7 +109,7 @@ func TestLayersStackAsInTheGuest(t *testing.T) {
 }
 
 func TestEachServiceOfASharedVMHasItsOwnBill(t *testing.T) {
-	image := rootnode.RunConfig{Settings: run.Settings{Image: "any", Project: "shop"}}
+	image := rootnode.RunConfig{Image: "any", Project: "shop"}
 	shared := image
 	shared.Services = []rootnode.Service{{Name: "php", Layers: []int{0}, Run: image}, {Name: "web", Layers: []int{1}, Run: image}}
 	for service, want := range map[string]string{"": "musl ssl_client libstdc++6", "php": "libstdc++6", "web": "musl ssl_client", "db": ""} {

@@ -128,7 +128,7 @@ func TestARuntimeCountsOnlyIfItsFilesAreKnown(t *testing.T) {
 				tc.change(&b, &top)
 			}
 			root := rootnode.Root{Name: "db", Base: imagetest.Must(s.PutBase(t.Context(), b, key)), Layers: []rootnode.Entry{top}}
-			root.Run = rootnode.RunConfig{VCPU: 1, MemoryBytes: 256 << 20, DiskBytes: 1 << 30, Entrypoint: []string{"/bin/true"}, Settings: run.Settings{Confidential: run.ConfidentialOn}}
+			root.Run = rootnode.RunConfig{VCPU: 1, MemoryBytes: 256 << 20, DiskBytes: 1 << 30, Entrypoint: []string{"/bin/true"}, Confidential: run.ConfidentialOn}
 			var car bytes.Buffer
 			if err := s.Export(t.Context(), imagetest.Must(s.PutPack(t.Context(), root, key)), &car); err != nil {
 				t.Fatal(err)

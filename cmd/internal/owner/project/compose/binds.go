@@ -86,7 +86,7 @@ func (t *translator) translateBind(s *Service, at key, v types.ServiceVolumeConf
 	case written == v.Target && slices.Contains(ownPaths, written):
 		t.addFinding(Note, at, "%s is ignored: the VM has its own", written)
 	case written == os.DevNull:
-		t.addCopy(s, fileCopy{File: image.File{Target: v.Target}, at: at})
+		t.addCopy(s, fileCopy{Target: v.Target, at: at})
 	case filepath.Ext(written) == ".sock" || m.outside && (isWithin(written, hostPaths...) || slices.Contains(hostFolders, written) || written == home):
 		t.addFinding(Refusal, at, "%s belongs to a host, which a service cannot reach; remove the mount", written)
 	case m.missing && v.Bind != nil && !bool(v.Bind.CreateHostPath):
@@ -108,7 +108,7 @@ func (t *translator) translateBind(s *Service, at key, v types.ServiceVolumeConf
 // copyMount ships a read-only mount whose files are in no volume.
 func (t *translator) copyMount(s *Service, m sourceMount) {
 	switch {
-	case (m.missing || isEmptyFolder(m.source)) && t.keepCopy(s, fileCopy{File: image.File{Target: m.target}, at: m.at}, m.source):
+	case (m.missing || isEmptyFolder(m.source)) && t.keepCopy(s, fileCopy{Target: m.target, at: m.at}, m.source):
 	case m.missing && m.file:
 		t.addFinding(Warning, m.at, "%s does not exist, so nothing is mounted at %s; create it if the service needs it", showPath(m.source), m.target)
 	case m.missing || isEmptyFolder(m.source):

@@ -129,7 +129,7 @@ func nameSeedFolder(at run.Place) string { return path.Join(copiesDir, "seed-"+h
 
 // addSeed ships the local files of a home, as far as mounts show them.
 func (t *translator) addSeed(s *Service, h *home, mounts []sourceMount) {
-	f := seedFiles{Seed: run.Seed{Place: h.Place, Name: h.name, Target: h.target, File: h.file, Carry: h.carry}, local: h.source, listing: newListing()}
+	f := seedFiles{Place: h.Place, Name: h.name, Target: h.target, File: h.file, Carry: h.carry, local: h.source, listing: newListing()}
 	_, err := os.Stat(h.source)
 	f.Missing = errors.Is(err, fs.ErrNotExist)
 	for _, m := range mounts {

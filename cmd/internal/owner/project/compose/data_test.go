@@ -167,9 +167,9 @@ func TestRemovedMountReturnsWithItsData(t *testing.T) {
 
 func TestReleasedProjectKeepsItsData(t *testing.T) {
 	// As acb620b3 translated .:/app, ./uploads:/app/uploads (empty then), ./pg:/state and ./app.db:/db.
-	old := rootnode.RunConfig{DiskBytes: 9 << 30, Labels: []rootnode.EnvVar{{Key: "formation.volume:/app/uploads", Value: "./uploads"}}}
-	old.Volumes = []run.Volume{{Path: "/app/uploads", Bytes: 5 << 30}, {Path: "/state", Bytes: 5 << 30}}
-	old.Mounts = []run.Mount{{Kind: "copy", Path: "/app", Source: "/.compose/1"}, {Kind: "copy", Path: "/db", Source: "/.compose/2"}}
+	old := rootnode.RunConfig{DiskBytes: 9 << 30, Labels: []rootnode.EnvVar{{Key: "formation.volume:/app/uploads", Value: "./uploads"}},
+		Volumes: []run.Volume{{Path: "/app/uploads", Bytes: 5 << 30}, {Path: "/state", Bytes: 5 << 30}},
+		Mounts:  []run.Mount{{Kind: "copy", Path: "/app", Source: "/.compose/1"}, {Kind: "copy", Path: "/db", Source: "/.compose/2"}}}
 	r, findings := update(t, old, ".:/app, ./uploads:/app/uploads, ./pg:/state, ./app.db:/db", files{"same": "1", "edited": "2", "uploads/a": "", "pg/a": "", "app.db": ""})
 	expectFindings(t, findings)
 	expectEqual(t, "volumes", fmt.Sprint(r.Run.Volumes), "[/.compose/data 1G /app 9G /app/uploads 5G /state 5G]")

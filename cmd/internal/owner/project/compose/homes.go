@@ -94,7 +94,7 @@ func listHomes(cfg rootnode.RunConfig) (homes []*home) {
 		return listRecordedHomes(cfg)
 	}
 	for _, v := range cfg.Volumes {
-		h := &home{Place: run.Place{Volume: v.Path}, target: v.Path}
+		h := &home{Volume: v.Path, target: v.Path}
 		if at := slices.IndexFunc(cfg.Labels, func(l rootnode.EnvVar) bool { return l.Key == volumeLabel+v.Path }); at >= 0 {
 			h.name = cfg.Labels[at].Value
 		}
@@ -120,7 +120,7 @@ func listKnownHomes(cfg rootnode.RunConfig) []*home {
 	}
 	for _, l := range cfg.Labels {
 		if volume, ok := strings.CutPrefix(l.Key, retiredLabel); ok {
-			homes = append(homes, &home{Place: run.Place{Volume: volume}, target: cmp.Or(l.Value, volume)})
+			homes = append(homes, &home{Volume: volume, target: cmp.Or(l.Value, volume)})
 		}
 	}
 	return homes
@@ -245,7 +245,7 @@ func (h *home) listTargets(cfg rootnode.RunConfig) (targets []string) {
 // addHome creates a home: a volume at the mount's path if possible, and else another volume or a folder of poolVolume.
 // left are the homes of the previous release that have no mount so far.
 func (t *translator) addHome(s *Service, m sourceMount, left []*home) *home {
-	h := &home{Place: run.Place{Volume: m.target}, name: m.name, source: m.source, target: m.target, file: m.file, at: m.at}
+	h := &home{Volume: m.target, name: m.name, source: m.source, target: m.target, file: m.file, at: m.at}
 	isTaken := func(p run.Place) bool { return hasPlace(s.homes, p) || hasPlace(left, p) }
 	count := len(s.Volumes) + lists.Count(s.homes, func(o *home) bool { return o.Sub == "" })
 	own := run.Settings{Volumes: []run.Volume{{Path: m.target, Bytes: run.MinVolumeBytes}}}
@@ -302,5 +302,5 @@ func (t *translator) addHomeVolumes(s *Service) {
 	}
 	asked := lists.Sum(pooled, func(h *home) uint64 { return h.size })
 	hasFirst = hasFirst || len(s.Volumes) > 0 && !slices.ContainsFunc(pooled, func(h *home) bool { return !h.file })
-	s.Volumes = append(s.Volumes, Volume{Volume: run.Volume{Path: poolVolume, Bytes: chooseSize(poolVolume, asked)}})
+	s.Volumes = append(s.Volumes, Volume{Path: poolVolume, Bytes: chooseSize(poolVolume, asked)})
 }

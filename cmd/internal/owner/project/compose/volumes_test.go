@@ -79,8 +79,8 @@ func TestNewVolumeStandsBesideTheEarlierOne(t *testing.T) {
 
 func TestVolumesOfEarlierPacksKeepTheirData(t *testing.T) {
 	// As bac285a6 stored aa:/data, and a volume at /gone that the file had removed.
-	old := rootnode.RunConfig{Labels: []rootnode.EnvVar{{Key: "formation.volume:/data", Value: "aa"}, {Key: "formation.retired:/gone"}}}
-	old.Volumes = []run.Volume{{Path: "/data", Bytes: 5 << 30}}
+	old := rootnode.RunConfig{Labels: []rootnode.EnvVar{{Key: "formation.volume:/data", Value: "aa"}, {Key: "formation.retired:/gone"}},
+		Volumes: []run.Volume{{Path: "/data", Bytes: 5 << 30}}}
 	packs := map[string]*rootnode.Root{"shop-a": {Run: old}}
 	for _, mounts := range []string{"aa:/data", "cc:/data", "aa:/data, bb:/gone"} {
 		packs = releaseAll(t, sharingFile("a: {volumes: ["+mounts+"]}"), packs, "")

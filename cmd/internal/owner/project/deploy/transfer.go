@@ -276,7 +276,7 @@ func (d *Plan) runTransfers(ctx context.Context, s *service, fromFormer bool) er
 		raws, moved, err := s.signTransfer(ctx, d.client, au, o)
 		target, _ := client.FindSpec(au, s.id)
 		if err == nil && len(raws) > 0 {
-			err = variables.Deliver(ctx, d.client, appspec.Spec{ID: s.id, Env: target.Env, Settings: appspec.Settings{Pack: target.Pack}}, target)
+			err = variables.Deliver(ctx, d.client, appspec.Spec{ID: s.id, Env: target.Env, Pack: target.Pack}, target)
 		}
 		if err == nil && len(raws) > 0 {
 			if _, err = d.client.API().Submit(ctx, raws); err == nil {

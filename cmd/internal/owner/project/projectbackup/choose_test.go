@@ -32,8 +32,8 @@ func listSaved(t *testing.T, all []saved) *backups.List {
 	for n, s := range all {
 		id := strings.Repeat(string(rune('a'+n)), 32)
 		m := backup.Describe(appspec.Spec{
-			ID:     id,
-			Policy: appspec.Policy{Name: "blog-" + s.service, Replicas: 1},
+			ID:   id,
+			Name: "blog-" + s.service, Replicas: 1,
 			Env: map[string]string{
 				appinfo.ProjectVariable: "blog", appinfo.ServiceVariable: s.service, names.ServicesVariable: s.shares,
 			},

@@ -74,10 +74,8 @@ func (m Manifest) Spec() (s appspec.Spec) {
 		s = appspec.Spec{
 			Env:    m.Env,
 			Labels: saved.Labels,
-			Policy: appspec.Policy{
-				Region: saved.Region, SSHKeys: saved.SSHKeys, Operators: saved.Operators, AnyHost: saved.Hosts == HostsAny,
-				Replicate: saved.Replicate, Copies: saved.Copies, JobsPaused: saved.JobsPaused,
-			},
+			Region: saved.Region, SSHKeys: saved.SSHKeys, Operators: saved.Operators, AnyHost: saved.Hosts == HostsAny,
+			Replicate: saved.Replicate, Copies: saved.Copies, JobsPaused: saved.JobsPaused,
 			Jobs:    saved.Jobs,
 			Domains: saved.Domains,
 		}

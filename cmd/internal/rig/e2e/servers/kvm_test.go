@@ -58,7 +58,7 @@ type fleet struct {
 
 func newFleet(t *testing.T) *fleet {
 	l := newLab(t)
-	f := &fleet{user: user{lab: l, home: l.path("me"), form: l.path("me/bin/form")}, acme: l.startInternet()}
+	f := &fleet{lab: l, home: l.path("me"), form: l.path("me/bin/form"), acme: l.startInternet()}
 	must(t, imagetest.Save(l.path("shop.tar"), "shop:1", imagetest.Must(imagetest.Musl())))
 	l.sh(fmt.Sprintf("sh %q/install.sh --dir %q", requireEnv(t, "FORMATION_RELEASE"), filepath.Dir(f.form)))
 	f.withKit()

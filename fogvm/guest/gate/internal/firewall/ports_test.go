@@ -9,10 +9,7 @@ import (
 )
 
 func TestTheHostReachesTheTLSPortInPlaceOfTheSite(t *testing.T) {
-	spec := &appspec.Spec{
-		Policy:   appspec.Policy{Grant: &appspec.Grant{}},
-		Settings: appspec.Settings{Expose: []string{"80/udp public", "80/tcp public", "81/tcp public", "82/tcp"}},
-	}
+	spec := &appspec.Spec{Grant: &appspec.Grant{}, Expose: []string{"80/udp public", "80/tcp public", "81/tcp public", "82/tcp"}}
 	app := []guestwire.Port{{Port: 80, Proto: "udp", Public: true}, {Port: 80, Proto: "tcp", Public: true}, {Port: 81, Proto: "tcp"}, {Port: 82, Proto: "tcp"}}
 	var open []string
 	for _, p := range PortsOf(spec, app) {

@@ -308,8 +308,8 @@ func TestTasksAndConfidentialInstancesRunNoJobs(t *testing.T) {
 	jobs := map[string]appspec.Job{"j": nightly}
 	for _, s := range []appspec.Spec{
 		{Jobs: jobs, Env: map[string]string{"FORMATION_TASK": "run=a of=b created=1 secrets=0"}}, {
-			Jobs:   jobs,
-			Policy: appspec.Policy{Grant: &appspec.Grant{}},
+			Jobs:  jobs,
+			Grant: &appspec.Grant{},
 		},
 	} {
 		if HasJobs(&s) {

@@ -224,7 +224,7 @@ func (s *sampleStep) count(key lineKey, added receipt.Amounts) *replicaNow {
 	id := replicaKey{key.owner, key.Instance, key.Slot}
 	r := s.replicas[id]
 	if r == nil {
-		r = &replicaNow{ReplicaLoad: api.ReplicaLoad{Owner: key.owner, Instance: key.Instance, Slot: int(key.Slot)}}
+		r = &replicaNow{Owner: key.owner, Instance: key.Instance, Slot: int(key.Slot)}
 		s.replicas[id] = r
 	}
 	r.Name, r.Source, r.added = cmp.Or(r.Name, key.Name), string(receipt.Source(r.Source).Worse(key.Source)), r.added.Plus(added)

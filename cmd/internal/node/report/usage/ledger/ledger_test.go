@@ -32,10 +32,9 @@ func TestEachOwnerGetsAReceiptForEachHourOfUse(t *testing.T) {
 	h.endVMs()
 	h.pass(2*time.Hour, time.Minute)
 	h.wantPeriods(alice, "22:30-23:00 30, 23:00-00:00 60, 00:00-01:00 10, 02:00-02:10 0")
-	want := receipt.Line{Subject: receipt.Subject{Instance: web, Name: "app", Pack: "bafy", Source: receipt.Measured}, Amounts: receipt.Amounts{
+	want := receipt.Line{Instance: web, Name: "app", Pack: "bafy", Source: receipt.Measured,
 		RunningMillis: 3600e3, ReadyMillis: 3600e3, CPUMillis: 1800e3, VCPUMillis: 7200e3, SentBytes: 3600e3,
-		MemoryKiBSeconds: 3600 * 100 << 10, ReservedMemoryKiBSeconds: 3600 * 512 << 10,
-	}}
+		MemoryKiBSeconds: 3600 * 100 << 10, ReservedMemoryKiBSeconds: 3600 * 512 << 10}
 	if got := h.validChain(alice).Receipts[1].Lines; len(got) != 1 || got[0] != want {
 		t.Errorf("a full hour is %+v", got)
 	}

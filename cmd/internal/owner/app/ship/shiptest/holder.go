@@ -94,7 +94,7 @@ type Holder struct {
 func NewHolder(t *testing.T) *Holder {
 	t.Parallel()
 	n := clienttest.NewNode(t)
-	h := &Holder{Pair: Pair{Node: n, A: n.Join("a", clienttest.NodeKey), B: n.Join("b", clienttest.Key(10)), Client: n.Dial()}}
+	h := &Holder{Node: n, A: n.Join("a", clienttest.NodeKey), B: n.Join("b", clienttest.Key(10)), Client: n.Dial()}
 	n.Guests = holderGuests{h: h}
 	h.Ctx, _ = clienttest.Listen(t)
 	h.FirstPack = clienttest.PutDatabase(t, h.Client, "one", "sync").String()

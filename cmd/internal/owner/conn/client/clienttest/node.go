@@ -236,7 +236,7 @@ func (n *Node) AddInstance(name string) api.Instance {
 	n.T.Helper()
 	au, err := authors.New(OwnerKey, Network, n.State.OwnerStatements(stmt.KeyOf(OwnerKey)))
 	must(n.T, err)
-	id, raws, err := au.Create(appspec.Spec{Policy: appspec.Policy{Name: name, Replicas: 1}, Settings: appspec.Settings{Pack: SomePack}})
+	id, raws, err := au.Create(appspec.Spec{Name: name, Replicas: 1, Pack: SomePack})
 	must(n.T, err)
 	_, err = n.State.Submit(n.T.Context(), raws...)
 	must(n.T, err)

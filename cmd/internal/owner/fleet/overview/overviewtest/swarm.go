@@ -129,9 +129,9 @@ func (s *Swarm) addApp(n int) appspec.Spec {
 		s.authors = append(s.authors, author)
 	}
 	id, raws, err := s.authors[n/crdt.MaxInstances].Create(appspec.Spec{
-		Policy:   appspec.Policy{Name: AppName(n), Replicas: 1},
-		Settings: appspec.Settings{Pack: pack, VCPU: 1, MemoryBytes: 512 << 20, DiskBytes: 1 << 30, Expose: []string{"8080/tcp public"}},
-		Orders:   appspec.Orders{Phase: appspec.PhaseRunning},
+		Name: AppName(n), Replicas: 1,
+		Pack: pack, VCPU: 1, MemoryBytes: 512 << 20, DiskBytes: 1 << 30, Expose: []string{"8080/tcp public"},
+		Phase: appspec.PhaseRunning,
 	})
 	s.must(err)
 	_, err = s.node.Submit(context.Background(), raws...)

@@ -38,8 +38,8 @@ var (
 
 func line(id, name string, slot uint8, source receipt.Source) receipt.Line {
 	return receipt.Line{
-		Subject: receipt.Subject{Instance: strings.Repeat(id, 32), Name: name, Slot: slot, Pack: "bafy", Source: source},
-		Amounts: receipt.Amounts{RunningMillis: 3600_000, CPUMillis: 1500, MemoryKiBSeconds: 3600 << 10, SentBytes: 7},
+		Instance: strings.Repeat(id, 32), Name: name, Slot: slot, Pack: "bafy", Source: source,
+		RunningMillis: 3600_000, CPUMillis: 1500, MemoryKiBSeconds: 3600 << 10, SentBytes: 7,
 	}
 }
 
@@ -131,9 +131,9 @@ func TestNamesStayTextInARealSpreadsheet(t *testing.T) {
 	if _, err := exec.LookPath("ssconvert"); err != nil {
 		t.Skip("make test-all installs gnumeric, and runs this test")
 	}
-	r := Report{Query: Query{By: []string{"node", "instance"}}}
+	r := Report{By: []string{"node", "instance"}}
 	for _, name := range slices.Concat(riskyNames, plainNames) {
-		r.Rows = append(r.Rows, Row{Node: owner, NodeName: name, Instance: strings.Repeat("a", 32), Name: name, Source: receipt.Measured, Totals: Totals{RunningSeconds: 1.5}})
+		r.Rows = append(r.Rows, Row{Node: owner, NodeName: name, Instance: strings.Repeat("a", 32), Name: name, Source: receipt.Measured, RunningSeconds: 1.5})
 	}
 	dir := t.TempDir()
 	var text bytes.Buffer

@@ -41,8 +41,8 @@ func runTerminal(ctx context.Context, c *client.Client, r TerminalRequest, scree
 		}
 	}()
 	code, err := guests.RunCommand(ctx, c, i, replicaOf(i, &r.Slot), guests.Command{
-		ExecRequest: guestwire.ExecRequest{Argv: r.Argv, TTY: true, Size: windowSize(r.Size)},
-		IO:          guestwire.ExecIO{Stdin: screen, Stdout: screen, Stderr: screen, Resize: sizes},
+		Argv: r.Argv, TTY: true, Size: windowSize(r.Size),
+		IO: guestwire.ExecIO{Stdin: screen, Stdout: screen, Stderr: screen, Resize: sizes},
 	})
 	return Exit{code}, err
 }

@@ -11,7 +11,7 @@ import (
 func TestACopyReservesDisk(t *testing.T) {
 	holder, standby := stmt.Key{1}, stmt.Key{2}
 	copies := []api.Copy{{Node: standby}}
-	loads := []usage.NodeLoad{{Node: standby, ReplicaLoad: api.ReplicaLoad{Instance: "db", State: api.LoadStandby, Load: api.Load{StandbyBytes: 5}}}}
+	loads := []usage.NodeLoad{{Node: standby, Instance: "db", State: api.LoadStandby, Load: api.Load{StandbyBytes: 5}}}
 	for name, replicas := range map[string][]api.Replica{"with a holder": {{Node: holder, Copies: copies}}, "while no node has the replica": nil} {
 		db := api.Instance{ID: "db", Replicas: replicas, Protection: []api.Protection{{Holder: holder, Copies: copies}}}
 		db.Spec.DiskBytes = 1 << 30
