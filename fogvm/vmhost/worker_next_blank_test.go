@@ -90,8 +90,9 @@ func TestBlankVMMakesWayForItsHeir(t *testing.T) {
 		n := newBlankNode(t, isCopied, nil)
 		next, before := n.startRelease()
 		n.writeRoot(NextID(next.ID), "heir")
-		s := n.runAlone(next)
-		if !s.StartedAt.Equal(before.Next.StartedAt) || s.Written != codes.WrittenData || s.Pack != next.Pack {
+		n.runAlone(next)
+		s := n.await(t, n.r, next.ID, "the report of its data", func(s vmspec.Status) bool { return s.Written == codes.WrittenData })
+		if !s.StartedAt.Equal(before.Next.StartedAt) || s.Pack != next.Pack {
 			t.Errorf("want the next VM, without a restart: %+v", s)
 		}
 		n.expectRoot(next.ID, "heir")
