@@ -18,6 +18,9 @@ for package in crypto/internal/fips140/{edwards25519/...,nistec/...,mlkem,bigmod
 	filippo.io/edwards25519/... golang.org/x/crypto/{scrypt,blake2s} regexp/...; do
 	race+=("-gcflags=$package=-dwarf=false -race=false")
 done
+# They would allocate through Go's fast paths for small sizes, which the detector does not see. It would then
+# take reused memory for a race.
+race_experiment=nosizespecializedmalloc
 
 # start_counting DIR empties the folder for the results.
 start_counting() {
@@ -39,7 +42,11 @@ step() { "$count" step "$events/steps.json" "$@" || failed=1; }
 
 # run_tests NAME ARGS... runs go test. Its own vet would repeat a part of check_source. The tests keep the
 # usual garbage collection, because some measure their memory.
-run_tests() { "$count" go "$events/$1.json" -vet=off '-exec=env -u GOGC' "${@:2}" || failed=1; }
+run_tests() {
+	local experiment=
+	[[ " $* " != *" -race "* ]] || experiment=$race_experiment
+	GOEXPERIMENT=$experiment "$count" go "$events/$1.json" -vet=off '-exec=env -u GOGC -u GOEXPERIMENT' "${@:2}" || failed=1
+}
 
 # start_computing_tests runs them in the background with the lowest priority. They use the CPU while
 # other tests wait, and do not make those miss a deadline. They keep the larger GOGC.
@@ -111,7 +118,7 @@ run_raced_tests() {
 	at_once=$(($(nproc) + 2))
 	[ -z "${FORMATION_ALL:-}" ] || at_once=$(nproc) limit=3h
 	mapfile -t packages < <(list_packages | grep -Ev "$computing")
-	step compile-with-race go list "${race[@]}" -export -test -deps -f '{{""}}' "${packages[@]}"
+	step compile-with-race env GOEXPERIMENT=$race_experiment go list "${race[@]}" -export -test -deps -f '{{""}}' "${packages[@]}"
 	run_tests raced "${race[@]}" -p "$at_once" -parallel 4 -timeout $limit -skip '^TestModel$' "${packages[@]}"
 }
 
