@@ -137,6 +137,7 @@ func recipientFor(k stmt.Key) (age.Recipient, error) {
 	if err != nil {
 		return nil, err
 	}
+	//lint:ignore SA1019 owners and nodes have only Ed25519 keys; SECURITY.md states the limit
 	r, err := agessh.NewEd25519Recipient(p)
 	if err != nil {
 		return nil, err
