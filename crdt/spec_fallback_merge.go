@@ -9,7 +9,7 @@ import (
 )
 
 // A fallback is signed for one release. Concurrent changes merge into a release that nobody has signed, so
-// every reader derives its fallback from the branches, and the next change signs it (decision 0076).
+// every reader derives its fallback from the branches, and the next change signs it (decision 74).
 
 // maxBranches limits the replays of one document. The branches with the most changes count.
 const maxBranches = 4

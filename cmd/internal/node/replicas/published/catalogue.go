@@ -6,7 +6,7 @@
 // A withdrawal counts from the next block on, once the node's state has it. Connections, time and memory
 // are limited.
 //
-// Not guaranteed: a limit on bandwidth, or that anybody forgets what was served. See decision 0060.
+// Not guaranteed: a limit on bandwidth, or that anybody forgets what was served. See decision 62.
 package published
 
 import (

@@ -1,6 +1,6 @@
 // Package turns orders the changes of one instance that enter the swarm at different nodes. Before a node stores such
 // a change, it asks the node of the first replica for the turn. That answer is only advice: without it, the node goes
-// on, and the changes merge as after a partition. So no node can block an owner (decision 0074).
+// on, and the changes merge as after a partition. So no node can block an owner (decision 74).
 package turns
 
 import (

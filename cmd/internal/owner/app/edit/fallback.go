@@ -21,7 +21,7 @@ import (
 )
 
 // A release names the one that serves as its fallback, so that the nodes can undo it by themselves
-// (decision 0042). The spec keeps the failed release until the owner changes it.
+// (decision 74). The spec keeps the failed release until the owner changes it.
 
 // ServingRelease is the release that an instance's users get.
 type ServingRelease struct {

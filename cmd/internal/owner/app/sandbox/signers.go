@@ -9,7 +9,7 @@ import (
 )
 
 // maxSigners limits the creations and deletions that are between reading the owner's state and submitting. Each leaves
-// a page that the others lack, and nodes store few such pages (decision 16). Programs ask for hundreds at once.
+// a page that the others lack, and nodes store few such pages (decision 4). Programs ask for hundreds at once.
 const maxSigners = 8
 
 type signers struct {

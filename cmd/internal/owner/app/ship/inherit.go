@@ -27,7 +27,7 @@ import (
 )
 
 // An instance that takes the place of another gets its password, hosts, fence, privacy and confidentiality with the very statement
-// that lets it serve (decision 0076).
+// that lets it serve (decision 95).
 
 // KindInherited marks the notes about what an instance gets from its predecessor.
 const KindInherited progress.Kind = "inherited"

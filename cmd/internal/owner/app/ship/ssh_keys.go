@@ -17,7 +17,7 @@ import (
 	"github.com/formthefog/formation/internal/lists"
 )
 
-// ChooseSSHKeys turns the keys of a request into all keys that an instance has afterwards (decision 75).
+// ChooseSSHKeys turns the keys of a request into all keys that an instance has afterwards (decision 44).
 // A limited key only adds to them, or its ship would lock the owner out.
 func (w *Settings) ChooseSSHKeys(ctx context.Context, c *client.Client, before appspec.Spec) error {
 	key, err := c.Key()

@@ -22,7 +22,7 @@ import (
 )
 
 // A backup may be older than the owner's last decision about its app's protection. That decision then counts
-// (decision 0076).
+// (decision 95).
 
 // relatives are the instances, present or deleted, that decide the protection of a restore.
 type relatives struct {

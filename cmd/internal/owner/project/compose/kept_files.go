@@ -22,7 +22,7 @@ import (
 	"github.com/formthefog/formation/store/run"
 )
 
-// A release takes the mounted files that this checkout lacks from the pack that serves (decision 75).
+// A release takes the mounted files that this checkout lacks from the pack that serves (decision 44).
 
 // maxKeptNames bounds the names in a finding about files that stay. Removed files are all named.
 const maxKeptNames = 5

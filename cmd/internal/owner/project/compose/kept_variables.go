@@ -18,7 +18,7 @@ import (
 )
 
 // The swarm stores the results of interpolation. A variable that is not set here gets the value that
-// explains those results (decision 75).
+// explains those results (decision 44).
 
 var (
 	// plainKeys are the keys of a service whose values are no secrets.

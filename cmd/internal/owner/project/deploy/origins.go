@@ -28,7 +28,7 @@ import (
 
 // A service changes its instance when it is renamed, or joins or leaves a shared VM. Its protection, secrets and
 // schedule of backups go with the ship; see transfer.go for the rest. Every form up finds the origins from the
-// swarm alone, so it completes a move that was interrupted (decision 0076).
+// swarm alone, so it completes a move that was interrupted (decision 44).
 
 // origin is where a service ran before.
 type origin struct {
