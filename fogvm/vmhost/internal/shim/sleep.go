@@ -19,7 +19,7 @@ import (
 	"github.com/formthefog/formation/internal/wakeup"
 )
 
-// A sleep is a live move into a file. QEMU ends; the shim keeps the disks, so nobody else can change them (decision 92).
+// A sleep is a live move into a file. QEMU ends; the shim keeps the disks, so nobody else can change them (decision 52).
 
 // savedGuest is a guest that sleeps.
 type savedGuest struct {

@@ -1,6 +1,6 @@
 // Package checkpoints makes and deletes checkpoints, and returns replicas to them.
 //
-// A return is one signed order that names the release and its data (decision 78). A checkpoint stays on the
+// A return is one signed order that names the release and its data (decision 41). A checkpoint stays on the
 // instance's hosts, so it is no backup.
 package checkpoints
 
