@@ -4,7 +4,7 @@
 // can set a variable without reading the others. Each box has a [Key] of its own, which the hosts get. A former host
 // therefore cannot open a later value. A box opens only under its instance and its name.
 //
-// Not hidden: the name, the length, and that one key has set the same value again. See decision 97.
+// Not hidden: the name, the length, and that one key has set the same value again. See decision 10.
 package variable
 
 import (

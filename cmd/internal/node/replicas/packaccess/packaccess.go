@@ -3,7 +3,7 @@
 // A pack's CID is public, but the CIDs of its layers are only in its root block. So this package decides
 // who gets that block, and for whom the node runs the pack. An owner is entitled to a pack if it is the
 // pack's author, or has shown a proof. A pack is private unless an entitled owner has published it. Bases are
-// never private. See decision 0054.
+// never private. See decision 54.
 package packaccess
 
 import (

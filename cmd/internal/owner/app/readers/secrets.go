@@ -16,7 +16,7 @@ import (
 )
 
 // SecretKeepers are the nodes that get an instance's secrets from other nodes, without being their
-// recipients (decision 0010). No node proves that it has a secret, so each node that asks for one counts.
+// recipients (decision 10). No node proves that it has a secret, so each node that asks for one counts.
 type SecretKeepers struct {
 	claiming []stmt.Key             // by their own statements, these run a replica or keep a copy
 	reported []stmt.Key             // the same, by the word of the connected node

@@ -22,7 +22,7 @@ import (
 )
 
 // A limited key can neither sign nor decrypt secrets. It ships a request with secrets only if the
-// instance has these values already (decision 0063).
+// instance has these values already (decision 10).
 
 // CheckRights fails if the caller has a limited key that cannot sign a change of the named instance.
 // It submits nothing. The owner's own key may sign everything, so sign is not called for it.
