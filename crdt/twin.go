@@ -22,6 +22,10 @@ import (
 //     answers in the same way.
 //  3. The run that has been deciding for longer continues, and the other gives way permanently. If
 //     the run that gives way was asked and its twin does not know of it yet, it answers first.
+//
+// Simpler signs would mislead. Stopping at any higher epoch would lock out a host that was restored from a backup.
+// Wall clocks are unreliable. Two connections with one peer ID also occur after a crash, and a NAT hides their
+// origin.
 
 // answerTime is how long a run waits for its twin's answer, from when a peer has the question.
 const answerTime = 5 * time.Second

@@ -93,7 +93,7 @@ func messageID(m *pb.Message) string {
 // one LAN. Only two things lower a score: messages that the validators reject (see reputation), and
 // violations of the router's rules. Among the other peers, near ones score up to one point more.
 // The library then keeps some near peers when it prunes its mesh, and grafts some when it has too
-// few (decision 24).
+// few. docs/explanation/scale.md has the reasons.
 func scoreParams(r *reputation, n *rttTable) (*pubsub.PeerScoreParams, *pubsub.PeerScoreThresholds) {
 	return &pubsub.PeerScoreParams{
 		SkipAtomicValidation:      true,

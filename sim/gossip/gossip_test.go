@@ -79,9 +79,8 @@ func withMessages(t gossip.Trial, count int, every time.Duration) gossip.Trial {
 	return t
 }
 
-// This checks decision 24. Across 19 regions, a statement reaches all nodes within 250 ms, with at
-// most eight sends per node. With 2 % loss it still reaches all. FORMATION_LONG=1 uses a thousand
-// nodes.
+// Across 19 regions, a statement reaches all nodes within 250 ms, with at most eight sends per
+// node. With 2 % loss it still reaches all. FORMATION_LONG=1 uses a thousand nodes.
 func TestAStatementIsEverywhereSoon(t *testing.T) {
 	n, count := 200, 100
 	if os.Getenv("FORMATION_LONG") != "" {

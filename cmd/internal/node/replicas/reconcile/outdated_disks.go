@@ -17,6 +17,7 @@ import (
 // and for a replica that only paused. But if another node has run the replica meanwhile, the app
 // would go back in time. So the node renames the disk as soon as it learns of that. The replica then
 // starts with an empty disk, as on any other node, and the owner can restore the new name.
+// A node cannot notice a run that began and left no claim while that node was off.
 
 // renameOutdatedDisks must run before the VMs of a plan are synced.
 func (r *Reconciler) renameOutdatedDisks(w plan.World) {
