@@ -9,7 +9,7 @@
 exec </dev/null
 
 all=${FORMATION_ALL:-}
-[ -n "$all" ] || export FORMATION_TEST_FIXED_ADDRESSES=1 # emulated guests run faster (decision 83)
+[ -n "$all" ] || export FORMATION_TEST_FIXED_ADDRESSES=1 # emulated guests run faster; see CONTRIBUTING.md
 known="source packages ${all:+release servers }e2e"
 parts=${*:-$known}
 for part in $parts; do

@@ -85,7 +85,8 @@ func newQEMU(cfg Config) (hypervisor, error) {
 	return q, nil
 }
 
-// wantsFixedAddresses reports whether tests have traded their guests' random addresses for speed (decision 83).
+// wantsFixedAddresses reports whether tests have traded their guests' random addresses for speed. An emulator
+// translates a program again at each new address.
 func wantsFixedAddresses() bool { return os.Getenv("FORMATION_TEST_FIXED_ADDRESSES") != "" }
 
 func (q *qemuHypervisor) mayEmulate() bool { return q.cfg.Accel != "kvm" }

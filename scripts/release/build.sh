@@ -5,6 +5,7 @@
 #   scripts/release/build.sh [DIR]
 #
 # Each file contains the hashes of those before it: bases, package, form, install.sh, SHA256SUMS.
+# goreleaser cannot keep that order, because it builds all programs first.
 out=$(realpath -m "${1:-$(dirname "$0")/../../dist/release}")
 [ -z "${BASES:-}" ] || BASES=$(realpath -m "$BASES")
 . "$(dirname "$0")/../env.sh"

@@ -54,7 +54,8 @@ func isIdleBuilder(s appspec.Spec, instances []api.Instance) bool {
 	})
 }
 
-// NewPacker is [packs.NewPacker] with the swarm's nodes as builders.
+// NewPacker is [packs.NewPacker] with the swarm's nodes as builders. Package ship cannot use it, because a builder
+// is a task, and tasks use ship.
 func NewPacker(c *client.Client, s *store.Store) *packer.Packer {
 	p := packs.NewPacker(c, s)
 	p.Nodes = Builders{c}
