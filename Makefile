@@ -7,7 +7,7 @@ export PATH NODES KEEP SEED RACE
 VERSION ?= $(shell git describe --tags --always --dirty 2>/dev/null || echo unknown)
 # A first build compiles 1,500 packages. Omitting DWARF, which only debuggers read, saves an eighth of
 # the compile time and half of the link time. GOGC saves a little more. DEBUG=1 keeps DWARF and the
-# symbol table. The tag grpcnotrace lets the linker drop unused methods (decision 82).
+# symbol table. The tag grpcnotrace lets the linker drop unused methods; see scripts/archtest/size_test.go.
 GOBUILD := GOGC=400 go build -trimpath -buildvcs=false -tags grpcnotrace -gcflags=all=$(if $(DEBUG),,-dwarf=false) -ldflags "$(if $(DEBUG),,-s -w )-X main.version=$(VERSION)"
 ifdef QUICK
 # QUICK=1 shortens a first build: it optimises only the runtime and cryptography, and gives each

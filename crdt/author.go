@@ -37,7 +37,10 @@ type Author struct {
 	bursts  map[appspec.DocID]uint64 // the last epoch that this Author began because of a burst
 }
 
-// When an Author re-roots a document.
+// When an Author re-roots a document. Only a new root drops the old changes, and each change costs every node
+// about as much as a root. The price is that a change does not merge if its author has missed the new root, as in
+// a partition; nodes report it as omitted. No node judges a root by a clock, so a wrong clock costs bytes or a
+// merge, but never gives a wrong state.
 const (
 	// An Author re-roots a document that has RerootChanges statements or RerootBytes bytes.
 	RerootChanges = 64
@@ -47,6 +50,8 @@ const (
 	// statement.
 	rerootQuiet = 10 * time.Minute
 	// After burstChanges changes by one Author alone, each further change of that Author is a root.
+	// A burst so ends as one statement; later, only the owner's key could compact it. Each new Author begins with
+	// an ordinary change, because others may be editing.
 	burstChanges = 8
 )
 

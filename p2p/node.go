@@ -61,7 +61,11 @@ type Node struct {
 }
 
 // bucketSize is Kademlia's k: the number of peers that a node knows at each distance, stores a
-// record on, and asks at the end of a search (decision 25).
+// record on, and asks at the end of a search.
+//
+// The library's 20 suits a public network whose nodes leave within an hour. A joining node asks k peers for k
+// peers at every distance, so 8 more than halves its traffic. Node records also list what a node stores, so a lost
+// provider record costs only a search. k is not part of the protocol.
 const bucketSize = 8
 
 const (

@@ -21,11 +21,15 @@ import (
 
 // transportSecurity lets hosts connect even if their clocks disagree. A host that a wrong clock
 // cuts off would consider the others dead and take over their replicas, and could not learn the
-// right time from them (decision 35).
+// right time from them.
 //
 // TLS refuses a certificate whose dates do not fit the verifier's clock, and libp2p dates a
 // certificate by its creator's clock. So QUIC and package fasttls use a certificate that is valid at any
 // time. Older peers get Noise over TCP, which has no dates but takes more processor time.
+//
+// The dates protect nothing: the certificate's key is new at each start, and the node key's signature proves the
+// peer. A time that is sent before the handshake would be unsigned. Falling back from TLS to Noise is impossible,
+// because libp2p picks the protocol before the handshake.
 func transportSecurity(key crypto.PrivKey, self peer.ID, muxers []upgrader.StreamMuxer) ([]sec.SecureTransport, error) {
 	byNoise, err := noise.New(noise.ID, key, muxers)
 	if err != nil {

@@ -5,6 +5,9 @@ const maxBorrowFactor = 4
 
 // Reservation lets a replica count with less than its memory, and borrow the rest while its node can spare it.
 // The zero value reserves all.
+//
+// Compose services often state no size, and MySQL or a JVM does not start in a small VM. Placement counts
+// reservations and not use, because use changes every second, and all nodes must compute the same plan.
 type Reservation struct {
 	Bytes uint64 `cbor:"bytes"`
 	// Of is the MemoryBytes that it was made for. An older form leaves it in place when the owner states a size.

@@ -10,6 +10,10 @@ import "io"
 //  2. The agent ignores that frame, and sends an empty FrameTaken.
 //  3. The client sends the start of the input, or FrameEOF.
 //  4. The agent acknowledges those bytes when the command has read any of them.
+//
+// Silence never ends the input: a slow pg_dump looks like an inherited pipe, and psql succeeds on empty input. A
+// command that does read, inside a loop over a pipe, takes the loop's input. Nothing tells that case from a script
+// that is fed by a pipe.
 
 // MaxOffer limits the bytes that are offered, so that they fit into a pipe.
 const MaxOffer = 4 << 10

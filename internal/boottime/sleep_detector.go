@@ -17,6 +17,10 @@ const pollInterval = time.Second
 // SleepDetector detects that the process did not run for more than Gap, because the host was suspended or
 // the process was stopped or starved. Call [SleepDetector.Woke] before acting on possibly stale state: the
 // first goroutine to run after a sleep already gets the new answer. It is safe for concurrent use.
+//
+// Comparing the wall clock with the monotonic one would miss a stopped process. logind is not on every host, and
+// notifies too late. A stop between the call of Woke and the action goes unnoticed; only a lease protects against
+// that.
 type SleepDetector struct {
 	now     func() time.Duration
 	changed chan struct{}

@@ -2,6 +2,10 @@
 // general case, and a bulk stream that requests runs of leaves from a peer that is known to have
 // them. It runs on the caller's libp2p host, under protocol IDs that contain the network's ID.
 //
+// Bitswap asks block by block, and so uses much less of a connection than the bulk stream: compare fetch-ratio and
+// fetch-bitswap-ratio in docs/reference/benchmarks.md. It stays as the fallback, for several sources at once, and
+// for other IPFS tools.
+//
 // Guarantees:
 //   - Frame sizes are limited by what the receiver expects, never by what the sender claims. The
 //     numbers of streams, requests and remembered peers are limited too.

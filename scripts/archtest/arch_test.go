@@ -22,7 +22,7 @@ const module = "github.com/formthefog/formation/"
 // heavy lists third-party modules that a package must not depend on, directly or indirectly.
 var heavy = []struct{ pkg, module, reason string }{
 	{"cmd/form", "github.com/automerge/", "form must build with CGO_ENABLED=0"},
-	{"cmd/form", "html/template", "with a template, the linker keeps every exported method (decision 82)"},
+	{"cmd/form", "html/template", "with a template, the linker keeps every exported method"},
 	{"cmd/form", "github.com/caddyserver/", "only an ingress orders certificates"},
 	{"cmd/form-guest", "github.com/libp2p/go-libp2p/p2p", "the guest's binary must stay small: of libp2p it has the words alone that package crdt uses"},
 	{"cmd/form-guest", "github.com/ipfs/boxo", "the guest's binary must stay small"},

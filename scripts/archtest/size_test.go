@@ -9,7 +9,10 @@ import (
 	"github.com/formthefog/formation/internal/testing/testtier"
 )
 
-// One function that looks up a method by a variable name makes form 12 MB larger (decision 82).
+// The linker drops unused methods only if no reachable code looks up a method by a variable name. One such
+// function makes form 12 MB larger. So form executes no text/template or html/template, sets no template in cobra,
+// and embeds no reflect.Type in a struct. The tag grpcnotrace leaves out the templates of gRPC, which BuildKit
+// imports. A plain go install lacks the tag, and gives a larger program that works the same.
 func TestTheLinkerDropsUnusedMethodsOfForm(t *testing.T) {
 	testtier.NeedSlow(t)
 	out, err := exec.Command("go", "build", "-tags=grpcnotrace", "-ldflags=-s -w -dumpdep", "-o", os.DevNull, "../../cmd/form").CombinedOutput()

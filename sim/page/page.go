@@ -59,7 +59,7 @@ func Write(w io.Writer, r *record.Recording) error {
 	for _, gap := range describeGaps(end) {
 		markup["gaps"] += `<p class="left">` + escape(gap) + "</p>"
 	}
-	// With html/template, the linker would keep every exported method in form (decision 82).
+	// With html/template, the linker would keep every exported method in form; see scripts/archtest/size_test.go.
 	_, err = io.WriteString(w, os.Expand(layout, func(name string) string { return markup[name] }))
 	return err
 }

@@ -29,6 +29,11 @@ import (
 //
 // Peers may send only to the device's own addresses ([NamespacedDevice.Own]), so they cannot reach the
 // networks behind a machine that forwards packets.
+//
+// The kernel opens its own UDP socket on every address, but the mesh shares one port with QUIC. With a loopback
+// port for each peer instead of a namespace, WireGuard's port would be open to every network and local program.
+// The filter is one of tc, which ends with the interface; an nftables table would outlive the process. Each
+// datagram crosses this process once more, and gains cryptography in the kernel and the usual wg tool.
 type NamespacedDevice struct {
 	*Device
 	filter       *filter

@@ -16,6 +16,10 @@ import (
 // Dead and the voters in Seen. If the digest and the rest of the Input are unchanged, Plan and
 // Interest return the same, so the caller may skip them. A different digest proves nothing. It is
 // the first half of a SHA-256, so no author of a statement can cause a collision.
+//
+// Only the simulator uses it; formd plans at every change. Simulated nodes reach equal states by different paths,
+// so a list of changes would not do, and planning on a timer would hide races. Leaving a field out of the digest
+// needs a proof, while including too much costs only a plan.
 type InputDigest [16]byte
 
 // sharedDigests are the digests of an index that are equal for all nodes.

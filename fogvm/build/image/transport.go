@@ -41,6 +41,10 @@ func (e *networkError) Unwrap() []error { return []error{ErrUnreachable, e.cause
 // checkedTransport carries all requests of one pull, also those to token services and blob storage.
 // It decides which hosts may be contacted, and how. It limits idle time, redirects, and the size of
 // all responses except blobs, whose size the manifest declares.
+//
+// Even a pull without a password needs TLS, because anybody on the path could answer for a tag with another image.
+// go-containerregistry's own client falls back to HTTP for all private addresses, refuses token services and
+// storage there, and ignores Retry-After. So only its exchange of tokens is used.
 type checkedTransport struct {
 	registry        *url.URL
 	insecure        HostList
@@ -81,6 +85,7 @@ var numericHost = regexp.MustCompile(`(?i)(^|\.)([0-9]+|0x[0-9a-f]*)\.?$`)
 
 // checkDestination refuses a request that would reveal a login, or that a registry could use to
 // reach hosts behind the user's firewall. Blobs may travel unencrypted, as their digests are known.
+// A public registry may still refer to a name that resolves to a private address; company networks need that.
 func (t *checkedTransport) checkDestination(req *http.Request, isBlob bool) error {
 	u := req.URL
 	if u.Scheme == "http" && !t.allowsPlain(u) {

@@ -3,6 +3,9 @@
 // The kernel's balloon driver reports free blocks of 2 MiB, and QEMU drops them. A program that ends leaves much of
 // its memory in smaller pieces, so this package lets the kernel join those. The guest can use all its memory again at
 // any time. Its page cache stays, unless the host is short of memory.
+//
+// The guest then drops that cache itself. An inflated balloon would also evict the code of running programs, and
+// the guest would thrash before it got its pages back.
 package freemem
 
 import (

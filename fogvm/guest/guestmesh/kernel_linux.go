@@ -65,7 +65,8 @@ const resolvConf = "/etc/resolv.conf"
 // resolv.conf that was edited since the boot is left alone.
 //
 // In a project, short names resolve only within the project, and the server also listens on
-// dockerResolver.
+// dockerResolver. A search domain alone would not do: two projects could not each have a db, and
+// programs such as nginx ignore the search list.
 func ServeNames(ctx context.Context, s *dns.Server, at netip.Addr) error {
 	addresses, with := []netip.Addr{at}, resolvText(s.Zone(), at)
 	if s.HasAliases() {

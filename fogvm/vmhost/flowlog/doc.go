@@ -1,6 +1,9 @@
 // Package flowlog keeps the outgoing flows of guests, so that an operator can answer an abuse report.
 // It stores times, addresses and ports, and no content.
 //
+// The summary of a flood is a Bloom filter. Rotating the log would let a flood push entries out, and sampling
+// would let it hide one.
+//
 // Guarantees:
 //   - An entry stays for Retention. Nothing deletes it earlier, so no guest can push entries out.
 //   - The log grows by at most bytesPerMinute on average, or by about 300 bytes per minute and guest if

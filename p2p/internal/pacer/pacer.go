@@ -4,6 +4,10 @@
 // A Pacer puts marks between the data, on a stream of their own, and the peer echoes them. An echo shows that the
 // earlier data has arrived, and how long it has waited. The Pacer holds back what would wait too long.
 //
+// A second connection would not avoid the router's queue. A fixed speed would not do either, because few operators
+// know their uplink, and it changes. Measuring takes up to 5 % of a far path. Backups to a bucket are not paced,
+// because a bucket echoes nothing.
+//
 // Guarantees: small writes never wait. A peer that knows no echoes gets its data at once, and so does one whose
 // echoes have stopped for longestWait. Its streams then have only their own flow control and deadlines.
 package pacer

@@ -1,4 +1,5 @@
-// Package jobspec writes scheduled jobs into a spec.
+// Package jobspec writes scheduled jobs into a spec. A change then restarts no VM, and an image needs no new pack.
+// The running pack may therefore have older SCHEDULE lines than the spec.
 package jobspec
 
 import (

@@ -1,6 +1,10 @@
 // Package receipt defines the receipts that a node signs for each owner, and checks their chains.
 // docs/reference/wire.md specifies the bytes.
 //
+// With one chain for the whole node, an owner would need the others' receipts to check the links. Links cannot
+// show that the last receipts are missing, so the node also signs an open receipt at the end. Receipts are no
+// statements, because every member reads and stores those, and a receipt can exceed their size.
+//
 // Guarantees: only the node's key can make or change a receipt. A receipt is valid as nothing else, and
 // in no other network or chain. [Check] finds a receipt that was changed, removed or reordered
 // without that key. [Checked.Compare] finds a history that the node rewrote after the reader saw it.

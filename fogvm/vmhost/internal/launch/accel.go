@@ -56,6 +56,7 @@ const kvmProbeTimeout = 10 * time.Second
 
 // TryKVM runs a tiny VM on KVM, with the CPU model and the user that real VMs get. Opening the
 // device is not enough: nested KVM may lack features, or the device may be for root only.
+// Such a node would claim replicas, and never run one.
 func TryKVM(qemu string, uid, gid uint32) error {
 	f, err := os.OpenFile(KVMDevice, os.O_RDWR, 0)
 	if err != nil {

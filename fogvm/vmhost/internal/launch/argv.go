@@ -96,6 +96,8 @@ func qemuArgv(spec vmspec.Spec, fd descriptors) []string {
 	if fd.template {
 		name += ",process=" + templateProcess
 	}
+	// Podman's builder only begins the command line. Its methods for the monitor, the network, the console and the
+	// disk name paths, which QEMU's user cannot open. Its SetMemory takes whole MiB; see memorySize.
 	q := command.NewQemuBuilder(qemu, []string{
 		"-name", name,
 		"-nodefaults", "-no-user-config", "-no-reboot",

@@ -1,6 +1,10 @@
 // Package limits slows the guests of strangers down, and carries their flows to the node's log. A Limiter
 // works in each shim, a Sharer in formd, and one stream connects each Limiter to the Sharer.
 //
+// The limits are totals, because VMs and keys cost nothing. A fixed part for each guest would leave one busy guest
+// among twenty idle ones a twentieth. formd writes the log of flows, because a guest may take its shim over, and
+// must not reach the entries of others.
+//
 // Guarantees:
 //   - The guests of strangers share each limit of the node. Each may always use an equal part, and may
 //     borrow what the others leave. A loan ends within about two seconds after its lender gets busy.

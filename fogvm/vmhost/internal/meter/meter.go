@@ -1,5 +1,8 @@
 // Package meter counts what one VM uses on its host, from the start of its shim to the end.
 //
+// The shim counts, because it outlives formd and sees its VM end. It reads /proc and QEMU's monitor: a node
+// without root has no cgroups, and those do not see the guest's network.
+//
 // Guarantees: no figure comes from the guest, except whether it is ready. A run's counters never
 // decrease. They are saved outside the VM's folder, so they outlive the VM until [Forget].
 //

@@ -1,5 +1,8 @@
 // Package notifier tells owners' webhooks what needs attention, and its end.
 //
+// A node calls, because the owner's machine may be off. The nodes do not vote on which one: a vote would need a
+// majority just when the owner most wants to hear.
+//
 // Guarantees: a node connects only where the owner's guests could. Among nodes that reach each other, one tells each
 // event: the first live one that the owner's statement names. A message that fails is repeated while it is true.
 //

@@ -36,6 +36,9 @@ func (p Password) Format(f fmt.State, _ rune) { fmt.Fprint(f, p.Source) }
 // FindPassword returns the first password of: file, the systemd credential, FORMD_PASSWORD and PASSWORD.
 // A file that is named must not be empty. It may be missing only if another source has a password, as in a
 // container that mounts only the settings. So a mistake does not leave keys plain.
+//
+// PASSWORD also opens form's key, so a user may have it set without thinking of formd. It counts all the same:
+// ignoring it would silently leave keys plain that another user believes encrypted.
 func FindPassword(file string, getenv func(string) string) (Password, error) {
 	if file == Off {
 		return Password{}, nil

@@ -62,6 +62,7 @@ func Measure(c config.Config) (crdt.Resources, error) {
 }
 
 // spareMemory leaves the host its own part, and the cost of as many small VMs as the node could get.
+// An offer that sank with each VM would change the ranking, and replicas would move back and forth.
 func spareMemory(total uint64, cpus int) uint64 {
 	const leastKept, smallVM = 256 << 20, 256 << 20
 	rest := total - min(total, max(total/16, leastKept))

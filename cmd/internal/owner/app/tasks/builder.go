@@ -34,8 +34,12 @@ import (
 	storerun "github.com/formthefog/formation/store/run"
 )
 
-// A builder is a task on one node, with a volume for its cache (decision 0069). Between builds it is
-// stopped. Each build gives it a new task ID and an empty disk, and so a new VM.
+// A builder is a task on one node, with a volume for its cache. Between builds it is stopped. Each
+// build gives it a new task ID and an empty disk, and so a new VM.
+//
+// Tasks already have placement, quotas, the exec stream and the clean-up after a killed form. So a node needs no
+// build service, and no step runs outside a VM. The instance is reused for its cache, and because deletions take
+// room in the shared state.
 const (
 	builderSource = "builder" // its guestwire.Task.Source
 	builderCache  = "/cache"

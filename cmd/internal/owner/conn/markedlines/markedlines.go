@@ -1,5 +1,8 @@
 // Package markedlines keeps a program's own lines in a file that others edit too, such as /etc/hosts.
 //
+// Each line has its own mark. If an editor lost the closing mark of a block, removing that block would take the
+// user's lines too.
+//
 // Guarantees: each such line ends with a comment that names its interface, and no other line is ever
 // changed. The file is written only if it differs, and atomically. It keeps its mode, owner and
 // SELinux label. A file that cannot be replaced, such as one that is mounted into a container, is

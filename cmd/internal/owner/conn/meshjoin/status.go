@@ -2,7 +2,9 @@
 // program, and checks both.
 //
 // The names go through systemd-resolved or resolvconf if a lookup proves that this works, and else
-// into /etc/hosts. A running interface describes itself in a file that every user can read.
+// into /etc/hosts, which has no SRV records. Writing /etc/resolv.conf would send every query of the
+// machine through the mesh's server, and DHCP clients overwrite that file. A running interface
+// describes itself in a file that every user can read.
 //
 // Guarantees: an interface that ends undoes its changes, and [Clean] undoes those of a killed one.
 // A process outside init's network namespace changes neither the resolver nor /etc/hosts. If two
@@ -34,7 +36,8 @@ const (
 	PrivateDir = "/run/form"
 	// statusDir has a Status for each interface.
 	statusDir = "/run/form-mesh"
-	// KnownHosts lists the SSH host keys of the replicas under their names.
+	// KnownHosts lists the SSH host keys of the replicas under their names. The replicas of an instance
+	// have different keys under one name, which ssh would otherwise report as an attack.
 	KnownHosts = statusDir + "/known_hosts"
 	hostsFile  = "/etc/hosts"
 )

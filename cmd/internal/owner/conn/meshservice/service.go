@@ -1,6 +1,9 @@
 // Package meshservice installs the systemd service that brings an interface on the mesh back after
 // a reboot, and the settings with which stock ssh logs in to its instances.
 //
+// The service has copies, because the kit and often form itself are in a user's home. Using those would let that
+// user become root.
+//
 // Guarantees: the service runs and reads only files that no ordinary user can replace. It has its
 // own copy of form, so it outlives the user's. It has a device's key, and neither the owner's key
 // nor a ticket. [Machine.Install] may be repeated, and [Machine.Remove] undoes it, even an

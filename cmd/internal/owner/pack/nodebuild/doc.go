@@ -1,6 +1,9 @@
 // Package nodebuild runs the steps of a build in a builder: a copy of form on another machine, usually in
 // a throw-away VM. It has both ends of the stream between them, and knows nothing of the swarm.
 //
+// form sends its own program, so both ends write the same layers, and their stream needs no compatibility. The
+// layers come back, because the key signs only bytes that its own machine has hashed.
+//
 // Guarantees:
 //   - A builder gets only the files that a step reads, and only the secrets that a step mounts. It gets no
 //     key, no password of a Formfile's user and no credential of a registry.

@@ -1,5 +1,13 @@
 // Package runner runs the scheduled jobs of a node's replicas, and is a witness for those of other nodes.
 //
+// A run starts at most once, because no node can tell whether a dead one has started it. A lost run raises an
+// alert, but a second invoice cannot be recalled. Runs are no statements: a job for every minute would send gossip
+// for ever, and a claim ends with a move, just when the next node needs it.
+//
+// The guest keeps a run, because a command on an exec stream would end with formd, and in a live move. The host
+// keeps the time, because a guest would need zone data, and knows no other replica. A confidential guest has no
+// jobs, because its host could set its clock.
+//
 // Guarantees:
 //   - A due time has at most one run among nodes that reach a common witness; see package ledger.
 //   - A run goes on when formd restarts, and when its VM moves live. A run that has started is never repeated.
