@@ -68,8 +68,7 @@ func (d *differ) diffFence(old, now *Spec) {
 	}
 }
 
-// Older versions do not know fences. Two marks in the signed spec keep them from ending one (decision 91). A Spec shows
-// neither.
+// Older versions do not know fences. Two marks in the signed spec keep them from ending one. A Spec shows neither.
 const (
 	keyOlderLabel = PrefixLabel + fence.OlderLabel
 	// fencedContract follows the partition contract. An older node would let a delegate remove the fence, its label and

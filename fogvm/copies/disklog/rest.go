@@ -7,8 +7,8 @@ import (
 )
 
 // A feed rests when the guest has written nothing for restAfter, and the standby has answered everything. Such a
-// standby has all the data whatever happens to it, and the nodes' own probes notice its death. If only the link between two
-// live nodes fails, the holder notices that at the next heartbeat or write.
+// standby has all the data whatever happens to it, and the nodes' own probes notice its death. If only the link
+// between two live nodes fails, the holder notices that at the next heartbeat or write.
 const (
 	restAfter   = time.Minute
 	restingBeat = 30 * time.Second
