@@ -8,8 +8,7 @@
 //
 // Guarantees: an interface that ends undoes its changes, and [Clean] undoes those of a killed one.
 // A process outside init's network namespace changes neither the resolver nor /etc/hosts. If two
-// interfaces have the same name for different addresses, the first interface in alphabetical order
-// keeps the name.
+// interfaces have the same name for different addresses, the name leads to neither.
 //
 // Not guaranteed: that a name which is missing from /etc/hosts stays private. The machine then asks
 // its usual DNS servers.
