@@ -8,7 +8,7 @@ import (
 	"strings"
 	"time"
 
-	"go.yaml.in/yaml/v3"
+	"go.yaml.in/yaml/v4"
 )
 
 // Span is a duration, or a range to draw one from: "20s", "5s..20s".
@@ -112,5 +112,6 @@ func (p *Pick) UnmarshalYAML(n *yaml.Node) error {
 }
 
 func errorAt(n *yaml.Node, format string, args ...any) error {
-	return fmt.Errorf("line %d: %s", n.Line, fmt.Sprintf(format, args...))
+	err := yaml.NewLoadError(yaml.ConstructorStage, fmt.Sprintf(format, args...), yaml.Mark{Line: n.Line, Column: n.Column}, nil)
+	return &yaml.LoadErrors{Errors: []*yaml.LoadError{err}} // the decoder would wrap any other error
 }

@@ -2,22 +2,21 @@ package scenario
 
 import (
 	"bytes"
+	"cmp"
 	"errors"
 	"fmt"
 	"io"
 	"reflect"
 	"regexp"
-	"strconv"
 	"strings"
 	"unicode"
 
-	"go.yaml.in/yaml/v3"
+	"go.yaml.in/yaml/v4"
 )
 
 var (
-	unknownField = regexp.MustCompile(`^line (\d+): field (.*) not found in type scenario\.(\w+)$`)
-	wrongKind    = regexp.MustCompile("^line (\\d+): cannot unmarshal !!(\\w+) (`.*` )?into (.*)$")
-	atLine       = regexp.MustCompile(`^yaml: line (\d+): (.*)$`)
+	unknownField = regexp.MustCompile(`^field (.*) not found in type scenario\.(\w+)$`)
+	wrongKind    = regexp.MustCompile("^cannot construct !!\\w+ (`.*` )?into (.*)$")
 )
 
 var (
@@ -34,29 +33,27 @@ func normalizeValues(text string) string {
 }
 
 func explainYAMLError(raw []byte, err error) error {
-	var list *yaml.TypeError
-	if errors.As(err, &list) {
+	if list, ok := errors.AsType[*yaml.LoadErrors](err); ok {
 		var out []error
 		for _, e := range list.Errors {
-			if m := unknownField.FindStringSubmatch(e); m != nil {
-				e = fmt.Sprintf("line %s: field %s not found%s", m[1], m[2], suggestKey(m[2]))
-			} else if m := wrongKind.FindStringSubmatch(e); m != nil {
-				e = fmt.Sprintf("line %s: %s is not %s", m[1], strings.TrimSpace(m[3]+" "), describeType(m[4]))
+			text := e.Message
+			if m := unknownField.FindStringSubmatch(text); m != nil {
+				text = fmt.Sprintf("field %s not found%s", m[1], suggestKey(m[1]))
+			} else if m := wrongKind.FindStringSubmatch(text); m != nil {
+				text = fmt.Sprintf("%s is not %s", cmp.Or(strings.TrimSpace(m[1]), "this"), describeType(m[2]))
 			}
-			out = append(out, errors.New(e))
+			out = append(out, fmt.Errorf("line %d: %s", e.Mark.Line, text))
 		}
 		return errors.Join(out...)
 	}
-	switch {
-	case err == nil:
-		return nil
-	case errors.Is(err, io.EOF):
-		return errors.New("the file is empty")
-	}
-	if m := atLine.FindStringSubmatch(err.Error()); m != nil {
-		if no := findTabIndent(raw, m[1]); no > 0 {
+	if syntax, ok := errors.AsType[*yaml.LoadError](err); ok {
+		if no := findTabIndent(raw, syntax.Mark.Line); no > 0 {
 			return fmt.Errorf("line %d: indented with a tab; YAML allows only spaces", no)
 		}
+		return fmt.Errorf("line %d: %s", max(syntax.Mark.Line, 1), syntax.Message)
+	}
+	if errors.Is(err, io.EOF) {
+		return errors.New("the file is empty")
 	}
 	return err
 }
@@ -81,11 +78,7 @@ func describeType(t string) string {
 
 // findTabIndent returns the number of a line that is indented with a tab, at or next to the given
 // line, or 0.
-func findTabIndent(raw []byte, line string) int {
-	at, err := strconv.Atoi(line)
-	if err != nil {
-		return 0
-	}
+func findTabIndent(raw []byte, at int) int {
 	for i, l := range bytes.Split(raw, []byte("\n")) {
 		indent := l[:len(l)-len(bytes.TrimLeftFunc(l, unicode.IsSpace))]
 		if i+1 >= at-1 && i+1 <= at+1 && bytes.IndexByte(indent, '\t') >= 0 && len(indent) < len(l) {

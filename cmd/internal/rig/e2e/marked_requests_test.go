@@ -19,7 +19,7 @@ import (
 	"time"
 
 	"github.com/ipfs/go-cid"
-	"go.yaml.in/yaml/v3"
+	"go.yaml.in/yaml/v4"
 
 	"github.com/formthefog/formation/cmd/internal/protocol/api"
 	"github.com/formthefog/formation/crdt/appspec"

@@ -212,7 +212,7 @@ func (t *translator) parseProject(ctx context.Context, d types.ConfigDetails) (p
 	})
 }
 
-var errorLine = regexp.MustCompile(`(?:line | L)(\d+)`)
+var errorLine = regexp.MustCompile(`line (\d+)`)
 
 func readText(name string) (string, error) {
 	f, err := os.Open(showPath(name))

@@ -2,6 +2,7 @@ package compose
 
 import (
 	"cmp"
+	"errors"
 	"fmt"
 	"path/filepath"
 	"regexp"
@@ -11,7 +12,7 @@ import (
 
 	"github.com/compose-spec/compose-go/v2/template"
 	"github.com/compose-spec/compose-go/v2/types"
-	"go.yaml.in/yaml/v3"
+	"go.yaml.in/yaml/v4"
 )
 
 // key is a path into a compose file. An element that begins with itemMark selects the list
@@ -213,7 +214,6 @@ func (s *sources) newFinding(level Level, k key, format string, args ...any) Fin
 // Parts of compose-go's messages.
 var (
 	errorFile     = regexp.MustCompile(`^(?:validating|failed to parse) (.*?): +`)
-	errorWrapper  = regexp.MustCompile(`^yaml: construct errors: line \d+: `)
 	errorKey      = regexp.MustCompile(`\b(?:services|volumes|networks|secrets|configs|x-[\w-]+)[.\[][\w.\[\]-]+`)
 	errorService  = regexp.MustCompile(`(?:service "|cycle detected: )([\w.-]+)`)
 	errorProperty = regexp.MustCompile(`additional properties '([^']+)'`)
@@ -237,14 +237,15 @@ func (s *sources) explainError(err error) (out []Finding) {
 	for _, text := range texts {
 		file := errorFile.FindStringSubmatch(text)
 		text = errorFile.ReplaceAllString(text, "")
-		text = errorWrapper.ReplaceAllString(text, "")
+		syntax, isSyntax := errors.AsType[*yaml.LoadError](err)
+		if isSyntax {
+			text = syntax.Message
+		}
 		p := s.findSubject(text)
 		if file != nil && p.depth == 0 {
 			p.file = file[1]
-			if m := errorLine.FindStringSubmatch(text); m != nil {
-				if line, err := strconv.Atoi(m[1]); err == nil {
-					p.line = line
-				}
+			if isSyntax {
+				p.line = max(syntax.Mark.Line, 1)
 			}
 		}
 		out = append(out, Finding{Refusal, showPath(p.file), p.line, "", plainWords.Replace(text)})

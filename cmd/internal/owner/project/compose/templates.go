@@ -11,7 +11,7 @@ import (
 
 	"github.com/compose-spec/compose-go/v2/template"
 	"github.com/google/shlex"
-	"go.yaml.in/yaml/v3"
+	"go.yaml.in/yaml/v4"
 
 	"github.com/formthefog/formation/internal/lists"
 	"github.com/formthefog/formation/store/run"
