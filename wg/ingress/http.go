@@ -342,6 +342,9 @@ func (b *stallLimitedBody) Read(p []byte) (int, error) {
 	return n, err
 }
 
+// Close leaves the body to the server. ReverseProxy calls it before finish, and would wait for the rest without a timeout.
+func (b *stallLimitedBody) Close() error { return nil }
+
 // stallLimitedWriter is a response writer with a timeout for each write.
 type stallLimitedWriter struct {
 	http.ResponseWriter
