@@ -56,17 +56,14 @@ func (p *parser) parseCommand(in *instr, off int, strict bool) ([]string, bool) 
 		p.errorf(in.posAt(off), "%s names no program", in.name).hint("%s", instructions[in.name].usage)
 		return nil, false
 	}
-	at := 0
+	at, why := 0, strings.TrimPrefix(err.Error(), "json: ")
 	if syntax, ok := errors.AsType[*json.SyntaxError](err); ok {
-		at = int(syntax.Offset) - 1
+		_, size := utf8.DecodeLastRuneInString(text[:min(int(syntax.Offset), len(text))])
+		at = int(syntax.Offset) - size
 	} else if kind, ok := errors.AsType[*json.UnmarshalTypeError](err); ok {
-		at = int(kind.Offset) - 1
+		at, why = int(kind.Offset)-1, "found a JSON "+kind.Value
 	}
 	at = max(0, min(at, len(text)-1))
-	why := strings.TrimPrefix(err.Error(), "json: ")
-	if r, _ := utf8.DecodeRuneInString(text[at:]); r > unicode.MaxASCII && r != utf8.RuneError {
-		why = "unexpected " + string(r) // the JSON decoder would show only its first byte
-	}
 	n := p.errorf(in.posAt(off+at), "%s: not a JSON array of strings: %s", in.name, why)
 	if len(loose) > 0 {
 		n.hint("put every word in double quotes: %s%s", in.textBefore(off), formatExecForm(loose))
