@@ -22,7 +22,6 @@ var textSearches = map[string]string{
 	"cmd/internal/owner/conn/meshagent isRefused":       "gVisor keeps only the text of its error",
 	"fogvm/vmhost/internal/guestnet DialTCP":            "gVisor keeps only the text of its error",
 	"cmd/internal/owner/project/compose":                "the compose library reports positions only in texts",
-	"sim/scenario explainYAMLError":                     "the YAML library reports positions only in texts",
 	"internal/testing/doctest Resolve":                  "pflag has no type for the error",
 	"cmd/internal/node/report/doctor hasText":           "libp2p keeps only the texts of some transports' errors",
 	"p2p IsClockError":                                  "libp2p's TLS has no type for the error",
