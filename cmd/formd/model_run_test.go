@@ -61,6 +61,7 @@ var crossings = map[string]string{
 		"laptop delete twin 6; desktop undelete twin 7; laptop open twin 8",
 	"a private app rolls back, and stays private": "laptop up shop-app 1; laptop private shop-app 2; laptop up-fresh shop-app 3; laptop rollback shop-app 4; " +
 		"desktop up-fresh shop-app 5; laptop open shop-app 6",
+	"a private app renews its certificate": "laptop ship web 1; laptop domain web 2; laptop private web 3; desktop certificate web 4; laptop open web 5",
 	"privacy outlasts a deletion": "laptop up shop-app 1; laptop private shop-app 2; laptop down-up-fresh shop-app 3; laptop open shop-app 4; " +
 		"laptop ship web 5; laptop private web 6; laptop delete web 7; desktop ship web 8; laptop open web 9",
 	"privacy follows a service": "laptop up-alone notes-proxy 1; laptop private notes-proxy 2; laptop up-renamed notes-proxy 3; desktop up-shared notes-proxy 4; " +

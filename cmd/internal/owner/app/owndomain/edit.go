@@ -73,12 +73,13 @@ func (e Edit) Apply(ctx context.Context, spec appspec.Spec, mine []appspec.Spec)
 	for _, r := range e.Set {
 		spec.Domains = reach.ForgetFormerDomain(spec.Domains, r.Address())
 	}
-	if named := slices.Concat(e.Ensure, e.Set); spec.Private && len(named) > 0 {
-		return nil, usererr.Errorf(api.ExitUsage, "%s cannot lead to %s, which is private", named[0].Address(), spec.Name).
+	before := domain.Rules(spec.Domains)
+	isNew := func(r domain.Rule) bool { return domain.Index(before, r.Address()) < 0 }
+	if added, ok := lists.Find(slices.Concat(e.Ensure, e.Set), isNew); ok && spec.Private {
+		return nil, usererr.Errorf(api.ExitUsage, "%s cannot lead to %s, which is private", added.Address(), spec.Name).
 			Hint("open it first: {form update %s --private=false}", spec.Name)
 	}
 	spec.Private = false // its other rules take effect once the owner opens it
-	before := domain.Rules(spec.Domains)
 	d := draft{spec: &spec, others: e.listOthers(spec.ID, mine)}
 	for _, r := range before {
 		if slices.Contains(e.Remove, r.Address()) {
