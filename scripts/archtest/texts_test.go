@@ -21,7 +21,7 @@ var textSearches = map[string]string{
 	"cmd/internal/owner/app/ship/shiptest WantError":    "tests check the texts that users read",
 	"cmd/internal/owner/conn/meshagent isRefused":       "gVisor keeps only the text of its error",
 	"fogvm/vmhost/internal/guestnet DialTCP":            "gVisor keeps only the text of its error",
-	"cmd/internal/owner/project/compose":                "the compose library reports positions only in texts",
+	"cmd/internal/owner/project/compose":                "the compose library names keys only in texts",
 	"internal/testing/doctest Resolve":                  "pflag has no type for the error",
 	"cmd/internal/node/report/doctor hasText":           "libp2p keeps only the texts of some transports' errors",
 	"p2p IsClockError":                                  "libp2p's TLS has no type for the error",
