@@ -6,7 +6,6 @@ import (
 	"strconv"
 	"strings"
 
-	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/internal/domain"
 )
@@ -108,12 +107,7 @@ func KeepFormerDomains(before, next *appspec.Spec) []string {
 // current ones.
 func ServedDomains(s Claims, spec appspec.Spec) []string {
 	current := CurrentDomains(spec.Domains)
-	if len(current) == len(spec.Domains) {
-		return current
-	}
-	claims := countingClaims(s, spec)
-	isOnTrial := func(c *crdt.Claim) bool { return c.IsOnTrial(&spec) }
-	if !slices.ContainsFunc(claims, isOnTrial) || slices.ContainsFunc(claims, func(c *crdt.Claim) bool { return c.Ready && !isOnTrial(c) }) {
+	if len(current) == len(spec.Domains) || !findServing(s, &spec).IsOnlyFallback() {
 		return current
 	}
 	return PreviousDomains(&spec)

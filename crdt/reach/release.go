@@ -8,19 +8,24 @@ import (
 	"github.com/formthefog/formation/crdt/stmt"
 )
 
+// findServing judges the claims on an instance that has a fallback.
+func findServing(s Claims, spec *appspec.Spec) appspec.Serving {
+	var replicas []appspec.ReplicaRelease
+	for _, c := range countingClaims(s, *spec) {
+		replicas = append(replicas, appspec.ReplicaRelease{Pack: c.Pack, IsReady: c.Ready, IsOnTrial: c.IsOnTrial(spec), Undone: c.WhyUndone(spec)})
+	}
+	return appspec.FindServing(spec.Pack, spec.Fallback.Pack, replicas)
+}
+
 // WithServedPorts returns spec with the ports that its ready replicas have. These are the previous
 // release's until the new one is ready, unless the new one has no public port.
 func WithServedPorts(s Claims, spec appspec.Spec) appspec.Spec {
 	if slices.Equal(spec.Expose, spec.Fallback.Expose) || !spec.HasFallback() || len(IngressPorts(&spec)) == 0 {
 		return spec
 	}
-	claims := countingClaims(s, spec)
-	serves := func(pack string) bool {
-		return slices.ContainsFunc(claims, func(c *crdt.Claim) bool { return c.Ready && c.Pack == pack })
-	}
 	previous := spec
 	previous.Expose = spec.Fallback.Expose
-	if serves(spec.Fallback.Pack) && !serves(spec.Pack) && len(IngressPorts(&previous)) > 0 {
+	if serving := findServing(s, &spec); serving.IsOnlyFallback() && serving.IsReady && len(IngressPorts(&previous)) > 0 {
 		return previous
 	}
 	return spec

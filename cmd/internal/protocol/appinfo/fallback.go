@@ -1,20 +1,23 @@
 package appinfo
 
 import (
-	"cmp"
 	"slices"
 
 	"github.com/formthefog/formation/cmd/internal/protocol/api"
+	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/internal/codes"
+	"github.com/formthefog/formation/internal/lists"
 )
 
-// WhyUndone returns why the nodes have undone an instance's release, or "" if they have not.
-func WhyUndone(i api.Instance) (why string) {
-	for _, r := range i.Replicas {
-		why = cmp.Or(why, r.Undone)
-	}
-	return why
+// FindServing judges an instance's replicas. fallback is the pack of its spec's fallback, which the API does not show.
+func FindServing(i api.Instance, fallback string) appspec.Serving {
+	return appspec.FindServing(i.Pack, fallback, lists.Map(i.Replicas, func(r api.Replica) appspec.ReplicaRelease {
+		return appspec.ReplicaRelease{Pack: r.Pack, IsReady: r.Ready, IsOnTrial: r.OnTrial, Undone: r.Undone, IsDead: r.Live == "dead"}
+	}))
 }
+
+// WhyUndone returns why the nodes have undone an instance's release, or "" if they have not.
+func WhyUndone(i api.Instance) string { return FindServing(i, "").Undone }
 
 // IsUndoneForConflict reports whether the nodes have undone an instance's release because a new guest found a conflict.
 func IsUndoneForConflict(i api.Instance) bool {
@@ -22,10 +25,7 @@ func IsUndoneForConflict(i api.Instance) bool {
 }
 
 // IsUndoneEverywhere reports whether an instance's release is undone, and no replica still runs its pack.
-// Each replica undoes a release by itself.
-func IsUndoneEverywhere(i api.Instance) bool {
-	return WhyUndone(i) != "" && !slices.ContainsFunc(i.Replicas, func(r api.Replica) bool { return r.Undone == "" && r.Pack == i.Pack })
-}
+func IsUndoneEverywhere(i api.Instance) bool { return FindServing(i, "").IsUndoneEverywhere }
 
 // IsOnTrial reports whether a replica runs the instance's release, and its node has yet to decide
 // whether to undo it.
@@ -39,9 +39,4 @@ func ServesPrevious(i api.Instance) bool {
 }
 
 // ServingPack is the instance's pack, or the previous one if its release is undone.
-func ServingPack(i api.Instance) string {
-	if at := slices.IndexFunc(i.Replicas, func(r api.Replica) bool { return r.Undone != "" && r.Pack != "" }); at >= 0 {
-		return i.Replicas[at].Pack
-	}
-	return i.Pack
-}
+func ServingPack(i api.Instance) string { return FindServing(i, "").Pack }

@@ -35,25 +35,29 @@ type ServingRelease struct {
 	latest             appspec.Spec // with isFallback: the instance's own
 }
 
-// FindServingRelease works out from an instance's replicas whether spec or its fallback serves.
+// FindServingRelease returns spec or its fallback, whichever serves in the instance i.
 func FindServingRelease(i api.Instance, spec appspec.Spec) ServingRelease {
-	anyReplica := func(has func(api.Replica) bool) bool {
-		return slices.ContainsFunc(i.Replicas, func(r api.Replica) bool { return r.Live != "dead" && has(r) })
+	i.Pack = spec.Pack // i may be from before the last change
+	serving := appinfo.FindServing(i, spec.Fallback.Pack)
+	previous, hasFallback := reach.Previous(&spec)
+	if !hasFallback || !serving.IsFallback {
+		return ServingRelease{Spec: spec, works: isWorking(i, spec)}
 	}
-	undone := appinfo.WhyUndone(i) != ""
-	passed := anyReplica(func(r api.Replica) bool { // a VM that started beside the old one serves before its trial ends
-		return r.Ready && (!r.OnTrial || r.Pack == spec.Pack && r.Pack != spec.Fallback.Pack)
+	spec.Env = maps.Clone(spec.Env)
+	return ServingRelease{
+		Spec: previous, Secrets: spec.Fallback.Secrets, works: true, latest: spec,
+		IsFallback: true, Undone: serving.Undone != "", isUndoneEverywhere: serving.IsUndoneEverywhere,
+	}
+}
+
+// isWorking reports whether a live replica is ready, or reboots on the owner's order and not after a failure.
+func isWorking(i api.Instance, spec appspec.Spec) bool {
+	isRestarted := spec.Restart > 0 && spec.Phase != appspec.PhaseStopped && len(spec.Restores) == 0 && i.Status == api.StatusPending
+	return slices.ContainsFunc(i.Replicas, func(r api.Replica) bool {
+		isRebooting := r.Code == codes.Stopping || r.Phase == string(crdt.ClaimLaunching) && r.Code != codes.VMRestarting
+		isServing := r.Ready && r.Code != codes.Completed // a job that has completed must not run again
+		return r.Live != "dead" && (isServing || isRestarted && isRebooting)
 	})
-	if previous, ok := reach.Previous(&spec); ok && (undone || !passed && anyReplica(func(r api.Replica) bool { return r.OnTrial })) {
-		spec.Env = maps.Clone(spec.Env)
-		return ServingRelease{latest: spec, Spec: previous, Secrets: spec.Fallback.Secrets, works: true, IsFallback: true, Undone: undone, isUndoneEverywhere: appinfo.IsUndoneEverywhere(i)}
-	}
-	isRebooting := func(r api.Replica) bool { // on the owner's order, and not after a failure
-		return spec.Restart > 0 && spec.Phase != appspec.PhaseStopped && len(spec.Restores) == 0 && i.Status == api.StatusPending &&
-			(r.Code == codes.Stopping || r.Phase == string(crdt.ClaimLaunching) && r.Code != codes.VMRestarting)
-	}
-	// A job that has completed must not run again.
-	return ServingRelease{Spec: spec, works: anyReplica(isRebooting) || anyReplica(func(r api.Replica) bool { return r.Ready && r.Code != codes.Completed })}
 }
 
 // OrLatest returns the spec of r if the latest release is undone, and otherwise latest.
