@@ -260,3 +260,17 @@ func TestADeletedConfidentialInstanceReturnsAsItsOwnerSignedIt(t *testing.T) {
 		t.Errorf("db runs %s with the grant %v", s.Pack, s.Grant)
 	}
 }
+
+// The marks of a disk without copies would refuse its successor when the copies return.
+func TestEveryVerbEndsTheMarksWithTheCopies(t *testing.T) {
+	for _, verb := range []string{"update", "ship"} {
+		t.Run(verb, func(t *testing.T) {
+			h := newTEEHome(t)
+			id := h.expect(0, "ship "+h.pack+" --allow-simulated --on any --replicate sync")
+			h.expect(0, map[string]string{"update": "update db", "ship": "ship " + h.pack}[verb]+" --replicate off")
+			if slot := h.spec(id).Grant.Slot(0); slot.Rewinds != 1 {
+				t.Errorf("the grant's slot is %+v, want one rewind", slot)
+			}
+		})
+	}
+}

@@ -49,7 +49,10 @@ func TestCreationCompactsOnlyIfEveryNodeAnswers(t *testing.T) {
 			for _, name := range []string{"one", "two"} {
 				au, err := c.LoadAuthor(ctx)
 				check(err)
-				_, _, err = edit.Sign(ctx, c, &edit.State{Author: au}, edit.Edit{IsPlanned: true, Change: func(s *appspec.Spec) { s.Name = name }})
+				st := &edit.State{Author: au}
+				base, err := edit.LoadBase(ctx, c, st, edit.OnLatest)
+				check(err)
+				_, _, err = edit.Sign(ctx, c, st, base.NewPlan(edit.Edit{Change: func(s *appspec.Spec) { s.Name = name }}))
 				check(err)
 			}
 			warnings := heard.Texts(progress.TypeWarning)

@@ -40,15 +40,6 @@ func PlanDomains(ctx context.Context, c *client.Client, e owndomain.Edit, spec a
 	return domains, nil
 }
 
-// KeepFormerDomains lets the fallback of next keep the domains that its release removes or changes. A
-// limited key changes none.
-func KeepFormerDomains(c *client.Client, before, next *appspec.Spec) {
-	// A change of domains re-roots the spec, so outdated entries stay until there is another fallback.
-	if c.RequireOwnersKey("change of domains") == nil && (next.HasFallback() || !slices.Equal(before.Domains, next.Domains)) {
-		next.Domains = reach.KeepFormerDomains(before, next)
-	}
-}
-
 // ReviveFormerDomains returns the domains of a spec whose fallback becomes its release. Those that another instance
 // has meanwhile stay there.
 func ReviveFormerDomains(ctx context.Context, c *client.Client, spec appspec.Spec, mine []appspec.Spec) ([]string, error) {

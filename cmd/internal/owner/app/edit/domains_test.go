@@ -60,7 +60,7 @@ func TestTheFallbackKeepsTheDomainsOfItsFile(t *testing.T) {
 		r.Claim(r.First, crdt.ReleaseState{Trial: r.Spec().Fallback.From, Undone: "it exits"})
 		expect("a.test port=80 file, b.test port=80 file")
 	}
-	must(t, edit.SignNext(t.Context(), r.Client, r.Instance(), edit.Edit{GivesUp: true}))
+	must(t, edit.SignNext(t.Context(), r.Client, r.Instance(), edit.Edit{Basis: edit.OnServing}))
 	expect("b.test port=80 file, a.test port=80 file")
 	ship("two", "b.test port=81")
 	ready := r.Spec()

@@ -2,17 +2,13 @@ package edit
 
 import (
 	"context"
-	"errors"
 	"maps"
 	"slices"
 	"strings"
-	"time"
 
-	"github.com/formthefog/formation/cmd/internal/owner/conn/client"
 	"github.com/formthefog/formation/cmd/internal/protocol/api"
 	"github.com/formthefog/formation/cmd/internal/protocol/appinfo"
 	"github.com/formthefog/formation/cmd/internal/protocol/release"
-	"github.com/formthefog/formation/cmd/internal/protocol/text/progress"
 	"github.com/formthefog/formation/cmd/internal/protocol/text/usererr"
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/appspec"
@@ -106,57 +102,9 @@ func (r ServingRelease) findSecrets(current, kept, unnamed []crdt.Secret) []crdt
 	return all
 }
 
-// errFallbackEnds means that a confidential release gets no fallback. A fallback gets the instance's key, and only
-// nodes say that it still serves, so it lasts for one release.
-var errFallbackEnds = errors.New("the last release has not passed its trial, and a confidential instance gives its key to no earlier one")
-
-// SetFallback makes r the fallback of s, a changed spec. changed are the secrets that change with s.
-func (r ServingRelease) SetFallback(s *appspec.Spec, changed []appspec.FormerSecret, within time.Duration) error {
-	if !r.works || s.ReleaseID() == r.Spec.ReleaseID() || s.Partition != r.Spec.Partition || len(s.HeldFor)+len(r.Spec.HeldFor) > 0 {
-		s.Fallback = appspec.Fallback{}
-		return nil
-	}
-	if r.IsFallback && s.IsConfidential() && (s.Pack != r.latest.Pack || !maps.Equal(s.Env, r.latest.Env)) {
-		s.Fallback = appspec.Fallback{}
-		return errFallbackEnds
-	}
-	secrets := slices.Clone(r.Secrets)
-	for _, c := range changed {
-		if !slices.ContainsFunc(secrets, func(o appspec.FormerSecret) bool { return o.Name == c.Name }) {
-			secrets = append(secrets, c)
-		}
-	}
-	return s.SetFallback(&r.Spec, secrets, within)
-}
-
-// SetShippedFallback is SetFallback for a ship, which may leave the latest release as it is. An undone one is then tried again.
-func (r ServingRelease) SetShippedFallback(latest appspec.Spec, s *appspec.Spec, changed []appspec.FormerSecret, within time.Duration, noRollback bool) error {
-	switch unchanged := s.ReleaseID() == latest.ReleaseID(); {
-	case unchanged && !r.IsFallback && !(noRollback && s.IsConfidential()):
-		return nil
-	case noRollback:
-		s.Fallback = appspec.Fallback{}
-		return nil
-	case unchanged && !r.Undone:
-		return nil
-	case unchanged:
-		s.Restart++
-	}
-	return r.SetFallback(s, changed, within)
-}
-
-// WarnNoFallback warns of an error from [ServingRelease.SetFallback], unless it is nil.
-func WarnNoFallback(ctx context.Context, name string, err error) {
-	if errors.Is(err, errFallbackEnds) {
-		progress.Warn(ctx, client.KindConfidential, "the nodes cannot undo this release if it fails: %v\nhint: to keep the earlier one as the fallback next time, first run: {form rollback %s}", err, name)
-	} else if err != nil {
-		progress.Warn(ctx, client.KindShip, "the nodes cannot undo this release if it fails, because it changes too many variables or keys: %v\nhint: to undo it yourself: {form rollback %s}", err, name)
-	}
-}
-
 // ConfirmFallback returns the edit that makes the fallback of a spec the instance's own release.
 func ConfirmFallback(spec appspec.Spec) Edit {
-	return Edit{Verb: VerbRollback, GivesUp: true, isConfirmed: true, Check: func(st *State) error {
+	return Edit{Verb: VerbRollback, Basis: onFallback, Check: func(st *State) error {
 		if !st.Serving.IsFallback || st.Spec.Fallback.From != spec.Fallback.From {
 			return usererr.Errorf(api.ExitFailed, "%s was not rolled back: %w", spec.Name, ErrStalePlan).Hint("{form status %s}", spec.Name)
 		}
@@ -182,9 +130,13 @@ func (p *SecretWriter) tryRotate(ctx context.Context, name string, sign func() (
 	isNamed := func(f appspec.FormerSecret) bool { return f.Name == name }
 	isPassed := (st.Serving.IsFallback || st.Spec.IsConfidential()) && slices.ContainsFunc(st.Spec.Fallback.Secrets, isNamed)
 	if isPassed {
-		_, more, err := signEditedSpec(ctx, p.Client, st, Edit{Change: func(s *appspec.Spec) {
+		base, err := LoadBase(ctx, p.Client, st, OnLatest)
+		if err != nil {
+			return err
+		}
+		_, more, err := signEditedSpec(p.Client, st, base.NewPlan(Edit{Change: func(s *appspec.Spec) {
 			s.Fallback.Secrets = slices.DeleteFunc(slices.Clone(s.Fallback.Secrets), isNamed)
-		}})
+		}}))
 		if err != nil {
 			return err
 		}

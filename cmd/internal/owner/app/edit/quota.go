@@ -57,9 +57,9 @@ func ExceededLimits(uses, most api.Quota) (over []string) {
 // QuotaRemedy is for replicas and copies that the owner's quota has no room for.
 var QuotaRemedy = advice.Textf("ask for less, delete an instance, or get a larger quota; to see yours: {form member ls}")
 
-// CheckDiskQuota names the replicas for whose copies the quota has no room after a change. It refuses to enlarge a
+// checkDiskQuota names the replicas for whose copies the quota has no room after a change. It refuses to enlarge a
 // replica with copies beyond the quota, because no standby could take over with that release.
-func CheckDiskQuota(ctx context.Context, c *client.Client, before, after appspec.Spec) error {
+func checkDiskQuota(ctx context.Context, c *client.Client, before, after appspec.Spec) error {
 	grows := place.Need(after).Disk > place.Need(before).Disk
 	if !grows && after.Replicas <= before.Replicas && after.WantedCopies() <= before.WantedCopies() {
 		return nil

@@ -18,16 +18,16 @@ import (
 
 // recordRelease signs the record of an edited instance, if it has another release than before. The owner's key also
 // signs the records that are missing, and those of the delegates that the edit removes.
-func recordRelease(ctx context.Context, c *client.Client, st *State, after appspec.Spec, e Edit) (raws [][]byte, err error) {
+func recordRelease(ctx context.Context, c *client.Client, st *State, after appspec.Spec, verb string) (raws [][]byte, err error) {
 	key, err := c.Key()
 	if err != nil {
 		return nil, err
 	}
 	r := crdt.Record{
-		Author: stmt.KeyOf(key), Time: st.Author.Now(), Verb: cmp.Or(e.Verb, verbUpdate), Spec: after, AfterFailure: st.Serving.IsFallback,
+		Author: stmt.KeyOf(key), Time: st.Author.Now(), Verb: cmp.Or(verb, verbUpdate), Spec: after, AfterFailure: st.Serving.IsFallback,
 		Secrets: release.ChangedSecrets(st.Secrets, st.Author.Secrets(after.ID)),
 	}
-	isRelease := !release.RunsSame(st.Spec, after) || len(r.Secrets) > 0 || e.Verb != "" && len(release.Diff(st.Spec, after)) > 0
+	isRelease := !release.RunsSame(st.Spec, after) || len(r.Secrets) > 0 || verb != "" && len(release.Diff(st.Spec, after)) > 0
 	switch {
 	case !isRelease && slices.Equal(st.Spec.Delegates, after.Delegates):
 		return nil, nil

@@ -10,12 +10,12 @@ import (
 )
 
 // describeSigned tells how to take back a change that Sign has submitted.
-func describeSigned(st *State, after appspec.Spec, e Edit) client.SignedChange {
-	before, out := st.Spec, client.SignedChange{Name: after.Name, Generation: after.Generation, Stops: after.Phase == appspec.PhaseStopped}
+func describeSigned(before, after appspec.Spec, endsLatest bool) client.SignedChange {
+	out := client.SignedChange{Name: after.Name, Generation: after.Generation, Stops: after.Phase == appspec.PhaseStopped}
 	switch {
 	case before.ID == "":
 		out.Undo = advice.Textf("{form rm %s}", after.Name)
-	case e.endsLatest(st) || len(after.Restores) > 0 && !reflect.DeepEqual(before.Restores, after.Restores): // no single command does
+	case endsLatest || len(after.Restores) > 0 && !reflect.DeepEqual(before.Restores, after.Restores): // no single command does
 	case !release.RunsSame(before, after):
 		out.Undo = advice.Textf("{form rollback %s}", after.Name)
 	case before.Phase != after.Phase && out.Stops:

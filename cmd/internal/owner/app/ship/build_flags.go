@@ -177,17 +177,10 @@ func refuseMissingArgs(spec appspec.Spec, folder packer.Folder, build packer.Req
 		Hint("give it again: %s", lists.Join(missing, " ", func(name string) string { return "--build-arg " + name + "=VALUE" })).Hint(resetHint)
 }
 
-// recordSource adds the origin and the flags of the build to a plan's change.
-func (p *Plan) recordSource() {
-	r, change := p.request, p.change
-	flags := p.After.Build
-	if r.folder.origin != nil || r.Reset {
-		flags = r.folder.flags
+// recordSource writes the origin and the flags of the build into a spec.
+func (p *Plan) recordSource(s *appspec.Spec) {
+	if r := p.request; r.folder.origin != nil || r.Reset {
+		s.Build = r.folder.flags
 	}
-	origin := cmp.Or(p.origin, p.After.Origin)
-	p.After.Origin, p.After.Build = origin, flags
-	p.change = func(s *appspec.Spec) {
-		change(s)
-		s.Origin, s.Build = origin, flags
-	}
+	s.Origin = cmp.Or(p.origin, s.Origin)
 }

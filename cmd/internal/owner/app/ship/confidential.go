@@ -78,16 +78,6 @@ func refuseFormerlyConfidential(c *client.Client, owner stmt.Key, name, project 
 	return nil
 }
 
-// setGrant writes a grant into the spec of a ship, with the disks that the ship gives up or brings back.
-func (p *Plan) setGrant(s *appspec.Spec, g *appspec.Grant) {
-	s.Grant = g
-	if p.request.order != nil {
-		p.request.order(s)
-	}
-	grant.AllowEmpty(s, p.leftSlots...)
-	grant.Follow(p.Before, s)
-}
-
 // ChangeGrant applies options to a grant. g is nil for an ordinary instance, which allows none.
 func ChangeGrant(name string, g *appspec.Grant, o grant.Options) (*appspec.Grant, error) {
 	if g == nil {

@@ -1,6 +1,7 @@
 package ship
 
 import (
+	"cmp"
 	"context"
 	"maps"
 	"slices"
@@ -11,9 +12,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/owner/conn/client"
 	"github.com/formthefog/formation/cmd/internal/protocol/api"
 	"github.com/formthefog/formation/cmd/internal/protocol/appinfo"
-	"github.com/formthefog/formation/cmd/internal/protocol/release"
 	"github.com/formthefog/formation/cmd/internal/protocol/text/progress"
-	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/store"
@@ -25,20 +24,16 @@ import (
 // one.
 const DefaultReadyWithin = plan.DefaultBesideLimit
 
-// setFallback sets the fallback of a spec that a ship has changed.
-func (p *Plan) setFallback(s *appspec.Spec, serving edit.ServingRelease, within time.Duration) error {
-	var changed []appspec.FormerSecret
-	for _, name := range p.Secrets {
-		if !release.IsAppSecret(name) {
-			continue
-		}
-		former := appspec.FormerSecret{Name: name}
-		if at := slices.IndexFunc(p.had, func(h crdt.Secret) bool { return h.Name == name }); at >= 0 {
-			former.Env, former.Sum = p.had[at].Env, p.had[at].Sum[:]
-		}
-		changed = append(changed, former)
+// planTrial returns the trial of a ship's release, or nil for a new instance.
+func (pl *planner) planTrial() *edit.Trial {
+	p, r := pl.plan, pl.request
+	switch {
+	case p.IsNew():
+		return nil
+	case r.NoRollback:
+		return &edit.Trial{}
 	}
-	return serving.SetShippedFallback(p.Before, s, changed, within, p.request.NoRollback)
+	return &edit.Trial{Within: cmp.Or(r.ReadyWithin, ReadyLimitOf(pl.now, p.Root)), AllowsConflicts: r.KeepDisk, Secrets: p.Secrets}
 }
 
 // warnKeptSettings names the variables and secrets that a ship takes over from an undone release, which they may have
@@ -98,5 +93,5 @@ func changeVariables(ctx context.Context, c *client.Client, i api.Instance, r Re
 	if r.NoRollback {
 		within = 0
 	}
-	return edit.SignNext(ctx, c, i, edit.Edit{Change: change, Trial: &within})
+	return edit.SignNext(ctx, c, i, edit.Edit{Change: change, Trial: &edit.Trial{Within: within}})
 }

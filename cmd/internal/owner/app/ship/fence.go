@@ -22,7 +22,7 @@ const KindFence progress.Kind = "fence"
 // planFence starts with the instance's own fence. Its file, its predecessors and the flags then apply, in that order.
 func (pl *planner) planFence(ctx context.Context) error {
 	p, r, now := pl.plan, pl.request, time.Now().Unix()
-	f, written, earlier := pl.base.Fence, p.Root.Run.Fence, fence.Written{}
+	f, written, earlier := pl.from.Fence, p.Root.Run.Fence, fence.Written{}
 	readsFile := r.isShip() && !r.InPlace
 	var edited fence.Written // a pack that is named by its CID may be an earlier one, so it replaces no list
 	if readsFile {

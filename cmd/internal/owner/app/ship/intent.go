@@ -8,14 +8,13 @@ import (
 )
 
 // Intent says where the release of a request comes from. The zero value is a ship, which makes it from a pack and
-// flags. All intents get their disk, fallback, inherited protection, grant and quota from the same plan.
+// flags. All intents get their disk, hosts, copies and inherited protection from the same planner.
 type Intent struct {
-	verb string // in the release's record
-	// givesUp builds on the release that serves. If the nodes have undone the latest one, the same signature ends that.
-	givesUp bool
-	spec    *appspec.Spec
-	swap    *packSwap
-	order   func(*appspec.Spec)
+	verb  string // in the release's record
+	basis edit.Basis
+	spec  *appspec.Spec
+	swap  *packSwap
+	order func(*appspec.Spec)
 }
 
 // packSwap changes only an instance's pack and disk. It fails with await.ErrOvertaken unless the instance still has
@@ -31,7 +30,7 @@ func ForRestore(spec *appspec.Spec) Intent { return Intent{verb: edit.VerbRestor
 
 // ForCommit replaces the pack parent, which serves, and changes no setting.
 func ForCommit(parent string) Intent {
-	return Intent{verb: edit.VerbCommit, givesUp: true, swap: &packSwap{from: parent}}
+	return Intent{verb: edit.VerbCommit, basis: edit.OnServing, swap: &packSwap{from: parent}}
 }
 
 // ForFailedCommit replaces the pack of a commit that does not run, and returns to the disk with the edits.
@@ -41,13 +40,13 @@ func ForFailedCommit(commit, disk string) Intent {
 
 // forUpgrade replaces the pack that serves by one with another kernel, on the same disk.
 func forUpgrade(serving appspec.Spec) Intent {
-	return Intent{verb: edit.VerbUpgrade, givesUp: true, swap: &packSwap{from: serving.Pack, disk: appspec.Incarnation(&serving, serving.Pack)}}
+	return Intent{verb: edit.VerbUpgrade, basis: edit.OnServing, swap: &packSwap{from: serving.Pack, disk: appspec.Incarnation(&serving, serving.Pack)}}
 }
 
 // ForRollback returns to an earlier pack, with its settings and jobs. order changes the volumes too, unless it is nil;
 // see checkpoints.signOrder.
 func ForRollback(order func(*appspec.Spec)) Intent {
-	return Intent{verb: edit.VerbRollback, givesUp: true, order: order}
+	return Intent{verb: edit.VerbRollback, basis: edit.OnServing, order: order}
 }
 
 func (in Intent) recordedVerb() string { return cmp.Or(in.verb, edit.VerbShip) }

@@ -81,7 +81,7 @@ func checkPlanRights(ctx context.Context, c *client.Client, p *Plan) error {
 			_, _, err := au.Create(p.After)
 			return err
 		}
-		_, err := au.Set(p.Before.ID, p.change)
+		_, err := au.Set(p.Before.ID, p.edit.Change)
 		return err
 	})
 	if err != nil {

@@ -15,7 +15,6 @@ import (
 	"github.com/formthefog/formation/cmd/internal/owner/conn/hosting"
 	"github.com/formthefog/formation/cmd/internal/owner/pack/packer"
 	"github.com/formthefog/formation/cmd/internal/protocol/api"
-	"github.com/formthefog/formation/cmd/internal/protocol/jobspec"
 	"github.com/formthefog/formation/cmd/internal/protocol/text/progress"
 	"github.com/formthefog/formation/cmd/internal/protocol/text/usererr"
 	"github.com/formthefog/formation/crdt"
@@ -36,9 +35,10 @@ type planner struct {
 	author  *crdt.Author
 	name    string
 	request Request        // the plan's, with the chosen SSH keys
-	base    appspec.Spec   // the request's Spec, or else the instance's
+	from    appspec.Spec   // the spec of a restore, or else the instance's
 	grant   *appspec.Grant // nil for an ordinary instance
 
+	base    *edit.Base
 	now     api.Instance // zero for a new instance
 	serving edit.ServingRelease
 	inUse   appspec.Spec // the release whose disk the ship keeps or sets aside
@@ -58,13 +58,11 @@ type planner struct {
 	copies  storerun.Replication
 	leaving []stmt.Key
 	domains []string
-
-	whyNoFallback error // why the nodes could not undo the release
 }
 
 func (pl *planner) fillPlan(ctx context.Context) error {
 	for _, step := range []func(context.Context) error{
-		pl.findTarget, pl.refuseOvertaken, pl.chooseSSHKeys, pl.readInstance, pl.planFence, pl.planReach, pl.planSleep, pl.checkLeftVolumes, pl.checkCommits,
+		pl.findTarget, pl.refuseOvertaken, pl.chooseSSHKeys, pl.planFence, pl.planReach, pl.planSleep, pl.checkLeftVolumes, pl.checkCommits,
 		pl.planDisk, pl.planPlacement, pl.noteDisk, pl.planPrivateData, pl.planPolicy, pl.completeSpec, pl.refuseSplit, pl.reviewPlan,
 		pl.checkHiddenProgram, pl.refuseConflicts,
 	} {
@@ -79,8 +77,8 @@ func (pl *planner) fillPlan(ctx context.Context) error {
 func (pl *planner) findTarget(ctx context.Context) (err error) {
 	p := pl.plan
 	pl.author, pl.name, err = planPack(ctx, pl.c, pl.store, p)
-	if err == nil && p.request.givesUp {
-		err = pl.buildOnServing(ctx)
+	if err == nil {
+		err = pl.loadBase(ctx)
 	}
 	if err == nil {
 		err = inheritProtection(ctx, pl.c, p, pl.author, pl.name)
@@ -88,7 +86,7 @@ func (pl *planner) findTarget(ctx context.Context) (err error) {
 	if err != nil {
 		return err
 	}
-	pl.request, pl.base = p.request, *cmp.Or(p.request.spec, &p.Before)
+	pl.request, pl.from = p.request, *cmp.Or(p.request.spec, &p.Before)
 	if pl.grant, err = planGrant(ctx, pl.c, p, pl.author.Owner(), pl.name); err != nil {
 		return err
 	}
@@ -97,16 +95,20 @@ func (pl *planner) findTarget(ctx context.Context) (err error) {
 	return nil
 }
 
-// buildOnServing lets the other steps see the instance as if its owner had given up an undone release.
-func (pl *planner) buildOnServing(ctx context.Context) error {
+// loadBase reads the instance's status. If the request gives up an undone release, the other steps see the instance
+// without that.
+func (pl *planner) loadBase(ctx context.Context) error {
 	p := pl.plan
 	st, err := edit.ReadState(ctx, pl.c, pl.author, api.Instance{ID: p.Before.ID})
-	if err != nil || !st.Serving.Undone {
+	if err != nil {
 		return err
 	}
-	p.endsUndone = true
-	p.Before, err = edit.PreviewGiveUp(ctx, pl.c, st)
-	return err
+	if pl.base, err = edit.LoadBase(ctx, pl.c, st, p.request.basis); err != nil {
+		return err
+	}
+	pl.now, pl.serving, p.Before = st.Instance, pl.base.Serving, pl.base.Spec
+	p.Serving = pl.serving.OrLatest(p.Before)
+	return nil
 }
 
 // refuseOvertaken fails if the request builds on a release that the instance no longer has.
@@ -126,20 +128,7 @@ func (pl *planner) refuseOvertaken(context.Context) error {
 func (pl *planner) chooseSSHKeys(ctx context.Context) error {
 	r := &pl.request
 	r.KeepSSHKeys = r.KeepSSHKeys || r.continuesHistory()
-	return r.ChooseSSHKeys(ctx, pl.c, pl.base)
-}
-
-// readInstance finds the release that serves.
-func (pl *planner) readInstance(ctx context.Context) (err error) {
-	p := pl.plan
-	if !p.IsNew() {
-		if pl.now, err = pl.c.API().Instance(ctx, p.Before.ID); err != nil {
-			return err
-		}
-	}
-	pl.serving = edit.FindServingRelease(pl.now, p.Before)
-	p.Serving = pl.serving.OrLatest(p.Before)
-	return nil
+	return r.ChooseSSHKeys(ctx, pl.c, pl.from)
 }
 
 func (pl *planner) planDisk(ctx context.Context) (err error) {
@@ -157,10 +146,10 @@ func (pl *planner) planDisk(ctx context.Context) (err error) {
 // planPlacement chooses the hosts and the voters, and the proof with which the hosts get the pack.
 func (pl *planner) planPlacement(ctx context.Context) (err error) {
 	p, r := pl.plan, pl.request
-	if pl.hosts, err = ChooseHosts(ctx, pl.c, r.On, pl.base, pl.grant, p.IsNew() && len(r.Nodes) == 0); err != nil {
+	if pl.hosts, err = ChooseHosts(ctx, pl.c, r.On, pl.from, pl.grant, p.IsNew() && len(r.Nodes) == 0); err != nil {
 		return err
 	}
-	placed := pl.base
+	placed := pl.from
 	placed.Name, placed.Grant = pl.name, pl.grant
 	pl.hosts.Apply(&placed)
 	placed.SetFence(pl.fence)
@@ -238,17 +227,18 @@ func (pl *planner) planPolicy(ctx context.Context) (err error) {
 	return err
 }
 
-// completeSpec sets the plan's change, and the spec that results from it.
+// completeSpec hands all choices to package edit, and shows the spec that results.
 func (pl *planner) completeSpec(ctx context.Context) (err error) {
 	p := pl.plan
-	p.change = pl.changeSpec
-	p.After = p.Before
-	p.change(&p.After)
+	p.edit = pl.base.NewPlan(edit.Edit{
+		Verb: pl.request.recordedVerb(), Change: pl.changeSpec, Secrets: p.request.Secrets, Trial: pl.planTrial(), KeptDiskBytes: p.keptSize,
+	})
+	p.After = p.edit.Result()
 	if pl.grant != nil && (p.ChangesSpec() || len(p.Secrets) > 0) {
 		if pl.grant, err = refreshGrant(ctx, pl.c, pl.now, pl.grant); err != nil {
 			return err
 		}
-		p.setGrant(&p.After, pl.grant)
+		p.After = p.edit.Result()
 	}
 	return nil
 }
@@ -259,7 +249,7 @@ func (pl *planner) reviewPlan(ctx context.Context) error {
 	if err := edit.CheckProtocol(ctx, pl.c, pl.now, p.Before, p.After); err != nil {
 		return err
 	}
-	if err := edit.CheckDiskQuota(ctx, pl.c, pl.inUse, p.withKeptSize()); err != nil {
+	if err := p.edit.Review(ctx, pl.c, p.After); err != nil {
 		return err
 	}
 	if err := checkSleep(p.After); err != nil {
@@ -267,7 +257,6 @@ func (pl *planner) reviewPlan(ctx context.Context) error {
 	}
 	noteShip(ctx, pl.c, p)
 	warnKeptSettings(ctx, pl.serving, p)
-	edit.WarnNoFallback(ctx, pl.name, pl.whyNoFallback)
 	return checkPlanRights(ctx, pl.c, p)
 }
 
@@ -280,7 +269,7 @@ func (pl *planner) setRelease(s *appspec.Spec) {
 		s.NameDisk(cmp.Or(r.swap.disk, pl.disk.Name))
 		return
 	case r.spec != nil:
-		*s = pl.base
+		*s = pl.from
 		s.Pack = pl.disk.pack.String()
 		r.Settings.Change(s)
 	default:
@@ -320,15 +309,11 @@ func (pl *planner) changeSpec(s *appspec.Spec) {
 	p, r := pl.plan, pl.request
 	pl.setRelease(s)
 	pl.prove(s)
-	jobspec.ForgetPause(&p.Before, s)
-	p.setGrant(s, pl.grant)
-	s.Leaving, s.Domains = pl.leaving, pl.domains
-	setCopies(s, pl.copies)
-	if !p.IsNew() {
-		pl.whyNoFallback = p.setFallback(s, pl.serving, cmp.Or(r.ReadyWithin, ReadyLimitOf(pl.now, p.Root)))
-		if s.HasFallback() && s.ReleaseID() != p.Before.ReleaseID() {
-			s.Fallback.AllowsConflicts = r.KeepDisk
-		}
-		edit.KeepFormerDomains(pl.c, &p.Before, s)
+	s.Grant, s.Leaving, s.Domains = pl.grant, pl.leaving, pl.domains
+	if r.order != nil {
+		r.order(s)
 	}
+	grant.AllowEmpty(s, p.leftSlots...)
+	setCopies(s, pl.copies)
+	p.recordSource(s)
 }

@@ -141,7 +141,7 @@ func (r Reach) joinSiblings(ctx context.Context, c *client.Client, s appspec.Spe
 // planReach chooses the networks. A port that --public names ends the privacy, unless that would open further ports.
 func (pl *planner) planReach(ctx context.Context) (err error) {
 	p, r := pl.plan, &pl.request
-	next := pl.base
+	next := pl.from
 	r.Settings.Change(&next)
 	next.Name = pl.name
 	if pl.networks, err = r.chooseNetworks(pl.c, &next, p.IsNew(), pl.author.Instances()); err != nil {

@@ -127,13 +127,12 @@ type Plan struct {
 	// Notices are the notes and warnings that the planning emitted.
 	Notices []progress.Event
 
-	request    Request
-	origin     string // see planOrigin
-	change     func(*appspec.Spec)
-	endsUndone bool // see Intent.givesUp
-	had        []crdt.Secret
-	leftSlots  []int                       // see hosting.FindLeftSlots
-	author     atomic.Pointer[crdt.Author] // with the statements that the plan was made from, until Apply
+	request   Request
+	origin    string // see planOrigin
+	edit      *edit.Plan
+	had       []crdt.Secret
+	leftSlots []int                       // see hosting.FindLeftSlots
+	author    atomic.Pointer[crdt.Author] // with the statements that the plan was made from, until Apply
 
 	predecessors     []Source
 	inheritedBackups appspec.Backups
@@ -273,7 +272,6 @@ func NewPlan(ctx context.Context, c *client.Client, r Request) (*Plan, error) {
 	if err := c.WithStore(ctx, func(s *store.Store) error { return (&planner{c: c, store: s, plan: p}).fillPlan(ctx) }); err != nil {
 		return nil, err
 	}
-	p.recordSource()
 	return p, nil
 }
 
@@ -305,13 +303,10 @@ func Apply(ctx context.Context, c *client.Client, p *Plan) (_ Result, err error)
 	if err != nil {
 		return Result{}, err
 	}
-	if p.endsUndone && !st.Serving.Undone {
-		return Result{}, p.staleError()
-	}
 	if !p.IsNew() {
 		progress.Note(ctx, client.KindShip, "updating %s (%s)", name, p.Before.ID)
 	}
-	id, isSigned, err := edit.Sign(ctx, c, st, edit.Edit{Verb: r.recordedVerb(), Change: p.change, Secrets: r.Secrets, GivesUp: p.endsUndone, IsPlanned: true})
+	id, isSigned, err := edit.Sign(ctx, c, st, p.edit)
 	if errors.Is(err, edit.ErrRaced) {
 		return Result{}, p.staleError()
 	} else if err != nil {

@@ -12,7 +12,7 @@ import (
 func (pl *planner) planSleep(ctx context.Context) error {
 	p, r := pl.plan, pl.request
 	written := p.Root.Run.Sleep
-	switch pl.sleep = pl.base.Sleep; {
+	switch pl.sleep = pl.from.Sleep; {
 	case r.Sleep != nil:
 		pl.sleep = *r.Sleep
 	case !r.isShip() || r.InPlace:

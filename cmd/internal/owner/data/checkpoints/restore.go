@@ -116,7 +116,7 @@ func Restore(ctx context.Context, c *client.Client, p *RestorePlan) (restored bo
 		}
 	}
 	err = o.bindAndSign(ctx, func(order func(*appspec.Spec)) error {
-		return edit.SignNext(ctx, c, i, edit.Edit{Verb: edit.VerbRestore, GivesUp: p.ChangesPack, Change: func(s *appspec.Spec) {
+		return edit.SignNext(ctx, c, i, edit.Edit{Verb: edit.VerbRestore, Basis: edit.OnServingIf(p.ChangesPack), Change: func(s *appspec.Spec) {
 			for _, d := range p.disks {
 				if d.Change != nil { // only a single replica has one
 					d.Change(s)

@@ -189,7 +189,7 @@ func PlanDiskReturn(ctx context.Context, c *client.Client, i api.Instance, r api
 			err = usererr.Errorf(api.ExitFailed, "%s is stopped, and can return to the pack of %s only while it runs; nothing was changed", i.Name, saved.What).
 				Hint("start it, and run the command again: {form start %s}", i.Name).Hint("or keep its disk and pack: add --volumes-only")
 		default:
-			if err = edit.CheckNext(ctx, c, i, edit.Edit{GivesUp: true}); err != nil {
+			if err = edit.CheckNext(ctx, c, i, edit.OnServing); err != nil {
 				return err
 			}
 			var earlier func(*appspec.Spec)

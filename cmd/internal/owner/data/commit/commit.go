@@ -104,7 +104,7 @@ func Run(ctx context.Context, c *client.Client, r Request) (id cid.Cid, err erro
 	if err := refuseRevealing(c, r); err != nil {
 		return cid.Undef, err
 	}
-	if err = edit.CheckNext(ctx, c, i, edit.Edit{GivesUp: true}); err != nil {
+	if err = edit.CheckNext(ctx, c, i, edit.OnServing); err != nil {
 		return cid.Undef, err
 	}
 	i.Pack = appinfo.ServingPack(i)
@@ -137,7 +137,7 @@ func Preview(ctx context.Context, c *client.Client, r Request) (found Changes, e
 	if err := checkCommit(ctx, c, r); err != nil {
 		return found, err
 	}
-	if err := edit.CheckNext(ctx, c, r.Instance, edit.Edit{GivesUp: true}); err != nil {
+	if err := edit.CheckNext(ctx, c, r.Instance, edit.OnServing); err != nil {
 		return found, err
 	}
 	filter, err := newCommitFilter(c, r)

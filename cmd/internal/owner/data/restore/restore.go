@@ -205,7 +205,7 @@ func (j *restoreJob) deliverData(ctx context.Context) error {
 			return err
 		}
 	}
-	if err := j.signRelease(signCtx, j.disk.Change != nil, func(s *appspec.Spec) {
+	if err := j.signRelease(signCtx, edit.OnServingIf(j.disk.Change != nil), func(s *appspec.Spec) {
 		j.passFloor(s)
 		j.nameRestore(s)
 		if j.disk.Change != nil {
@@ -237,13 +237,13 @@ func (j *restoreJob) deliverData(ctx context.Context) error {
 
 // sign changes the spec. It tries again if another device has just begun a new epoch of the spec.
 func (j *restoreJob) sign(ctx context.Context, mutate func(*appspec.Spec)) error {
-	return j.signRelease(ctx, false, mutate)
+	return j.signRelease(ctx, edit.OnLatest, mutate)
 }
 
-// signRelease is sign for a change that may bring another release; see edit.Edit.GivesUp.
-func (j *restoreJob) signRelease(ctx context.Context, givesUp bool, mutate func(*appspec.Spec)) (err error) {
+// signRelease is sign for a change that may bring another release.
+func (j *restoreJob) signRelease(ctx context.Context, on edit.Basis, mutate func(*appspec.Spec)) (err error) {
 	for range ship.MaxReplans {
-		err = edit.SignNext(ctx, j.Client, j.inst, edit.Edit{Verb: edit.VerbRestore, GivesUp: givesUp, Change: func(s *appspec.Spec) {
+		err = edit.SignNext(ctx, j.Client, j.inst, edit.Edit{Verb: edit.VerbRestore, Basis: on, Change: func(s *appspec.Spec) {
 			mutate(s)
 			j.held = s.HeldFor
 			j.waiting = waitingSlots(*s)

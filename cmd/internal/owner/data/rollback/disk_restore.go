@@ -146,7 +146,7 @@ func chooseDisksAndPack(ctx context.Context, c *client.Client, r DiskRestoreRequ
 		err = refuseEmptiedReplicas(i, disks, back[0].Name)
 	}
 	if err == nil && r.leavesLatestRelease(pack) {
-		err = edit.CheckNext(ctx, c, i, edit.Edit{GivesUp: true})
+		err = edit.CheckNext(ctx, c, i, edit.OnServing)
 	}
 	return back, pack, err
 }
@@ -211,7 +211,7 @@ func signDiskRestore(ctx context.Context, c *client.Client, s *store.Store, o Di
 		volumes = root.Run.VolumeBytes()
 	}
 	describeDiskRestore(ctx, c, i, disks, disk, pack)
-	err = edit.SignNext(ctx, c, i, edit.Edit{Verb: edit.VerbRestore, GivesUp: o.leavesLatestRelease(pack), Change: func(s *appspec.Spec) {
+	err = edit.SignNext(ctx, c, i, edit.Edit{Verb: edit.VerbRestore, Basis: edit.OnServingIf(o.leavesLatestRelease(pack)), Change: func(s *appspec.Spec) {
 		change(s)
 		s.NameDisk(disk)
 		for _, r := range i.Replicas {

@@ -107,14 +107,14 @@ func planRollback(ctx context.Context, c *client.Client, r PackRequest) (p rollb
 	case p.step.IsFallback:
 		p.checkpoints = checkpointsBefore(p.disks.Disks, p.spec)
 		if err = checkFallbackDisks(ctx, c, i, p.spec, p.disks); err == nil {
-			err = edit.CheckNext(ctx, c, i, edit.ConfirmFallback(p.spec))
+			err = edit.CheckNext(ctx, c, i, edit.ConfirmFallback(p.spec).Basis)
 		}
 	default:
 		if steps[0].IsFallback {
 			p.disks.Disks = withoutAsideDisks(p.disks.Disks, p.spec.Pack)
 		}
 		p.checkpoints = latestCheckpoints(p.disks.Disks, p.step.Pack)
-		if err = edit.CheckNext(ctx, c, i, edit.Edit{GivesUp: true}); err == nil {
+		if err = edit.CheckNext(ctx, c, i, edit.OnServing); err == nil {
 			err = checkEarlierRelease(ctx, c, i, p.step, p.disks)
 		}
 	}

@@ -112,7 +112,7 @@ func explainFailure(ctx context.Context, c *client.Client, id string, hadVolumes
 // giveUpRollback makes the release that serves the latest again. The next ship would otherwise build on the earlier
 // one, and lose the variables, secrets and flags that have come since.
 func giveUpRollback(ctx context.Context, c *client.Client, f failedRollback, e *usererr.Error) {
-	err := edit.SignNext(ctx, c, f.instance, edit.Edit{Verb: edit.VerbRollback, GivesUp: true, Check: func(st *edit.State) error {
+	err := edit.SignNext(ctx, c, f.instance, edit.Edit{Verb: edit.VerbRollback, Basis: edit.OnServing, Check: func(st *edit.State) error {
 		if st.Spec.Generation != f.instance.Generation {
 			return edit.ErrStalePlan
 		}

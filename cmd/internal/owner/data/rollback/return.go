@@ -211,7 +211,7 @@ func planReturnToFallback(ctx context.Context, c *client.Client, p *ReleasePlan,
 		p.Disks = DisksReturn
 	}
 	listReturnChanges(c, p, st, st.Serving.Spec, st.FormerSecrets)
-	return cmp.Or(checkFallbackDisks(ctx, c, st.Instance, st.Spec, disks), edit.CheckGiveUp(ctx, c, st, p.edit))
+	return cmp.Or(checkFallbackDisks(ctx, c, st.Instance, st.Spec, disks), edit.CheckBasis(ctx, c, st, p.edit.Basis))
 }
 
 func listReturnChanges(c *client.Client, p *ReleasePlan, st *edit.State, to appspec.Spec, secrets []crdt.Secret) {
@@ -272,7 +272,7 @@ func planReturnToRecord(ctx context.Context, c *client.Client, s *store.Store, p
 	p.LeftVolumes = listLeftVolumes(ctx, c, s, i, root)
 	listReturnChanges(c, p, st, next, secrets)
 	p.edit = edit.Edit{
-		Verb: edit.VerbRollback, Change: func(s *appspec.Spec) { *s = next }, ReturnsSecrets: func() []crdt.Secret { return secrets },
+		Verb: edit.VerbRollback, Change: func(s *appspec.Spec) { *s = next }, ReturnsSecrets: &secrets,
 		Restarts: len(release.ChangedSecrets(st.FormerSecrets, secrets)) > 0,
 		Check: func(now *edit.State) error {
 			if api.Revision(now.Spec, now.Secrets) != api.Revision(st.Spec, st.Secrets) {
@@ -283,7 +283,8 @@ func planReturnToRecord(ctx context.Context, c *client.Client, s *store.Store, p
 	}
 	// The present release would not fit data that returns. A host must not be able to keep a confidential release alive.
 	if !p.returnsData && p.Disks != DisksReturn && !st.Spec.IsConfidential() {
-		p.edit.Trial, p.edit.AllowsConflicts = new(ship.ReadyLimitOf(i, root)), p.keepsDisk || p.undoesCommit
+		replaced := lists.Map(release.ChangedSecrets(st.Secrets, secrets), func(change crdt.SecretChange) string { return change.Was.Name })
+		p.edit.Trial = &edit.Trial{Within: ship.ReadyLimitOf(i, root), AllowsConflicts: p.keepsDisk || p.undoesCommit, Secrets: replaced}
 	}
 	if err := edit.CheckProtocol(ctx, c, st.Instance, st.Spec, next); err != nil {
 		return err
