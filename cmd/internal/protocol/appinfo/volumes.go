@@ -13,7 +13,7 @@ import (
 // SpecHasVolumes reports whether a spec asks its hosts to keep volumes.
 func SpecHasVolumes(s appspec.Spec) bool { return s.Labels[nodelabel.Volumes] == nodelabel.VolumesKept }
 
-// VolumesVariables make a guest on an older node wait for restored volumes.
+// VolumesVariables make the guest of a stored spec wait for restored volumes. A new restore is an entry of Spec.Restores.
 var VolumesVariables = []string{guestwire.VolumesVariable, guestwire.VolumesCommand, guestwire.VolumesSource}
 
 // WaitsByVariables reports whether VolumesVariables keep an instance waiting for its data.

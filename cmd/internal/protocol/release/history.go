@@ -14,7 +14,7 @@ import (
 // History has an instance's releases, oldest first and with rising numbers. The last one is that of its spec.
 type History []crdt.Record
 
-// ReadHistory orders an instance's stored records. If an older form or a merge has left a release without a record,
+// ReadHistory orders an instance's stored records. If a release has no record, as after a merge,
 // it adds one without a Signer; replaced are the changes of secrets that this release is known to have made.
 func ReadHistory(records []crdt.Record, now appspec.Spec, replaced []crdt.SecretChange) (h History) {
 	isMerged := false // the last records were signed at once, so none of them has served alone

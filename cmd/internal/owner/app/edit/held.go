@@ -64,7 +64,7 @@ func UpdateHold(s *appspec.Spec, have []crdt.Secret, given []Secret) {
 	DropRestoresLabel(s)
 }
 
-// DropRestoresLabel lets older nodes run an instance again, once it waits for neither secrets nor data.
+// DropRestoresLabel removes the label of a restore from an instance that waits for neither secrets nor data.
 func DropRestoresLabel(s *appspec.Spec) {
 	if len(s.HeldFor) == 0 && len(s.Restores) == 0 {
 		s.Labels = client.Edits{Drop: []string{nodelabel.Restores}}.ApplyTo(s.Labels)

@@ -21,8 +21,8 @@ import (
 // A node with a lower protocol number would get a new release wrong. Sign therefore refuses the release while such a
 // node could run it, and gives the spec a label for the nodes that join or return later.
 
-// CheckProtocol fails if after is a new release of the instance i, and a node that could run or keep it is older than
-// this version. Any other change needs its hosts to be above the floor. The error wraps client.ErrOutdated. Sign calls
+// CheckProtocol fails if after is a new release of the instance i, and a node that could run or keep it has a lower
+// protocol number. Any other change needs its hosts to be above the floor. The error wraps client.ErrOutdated. Sign calls
 // it, and so does a plan. For a new instance, i and before are zero.
 func CheckProtocol(ctx context.Context, c *client.Client, i api.Instance, before, after appspec.Spec) (err error) {
 	if !isNewRelease(i, before, after) {
@@ -44,7 +44,7 @@ func CheckProtocol(ctx context.Context, c *client.Client, i api.Instance, before
 	return e
 }
 
-// NarrowsReach reports whether after closes public ports or leaves the default network. An older node ignores both.
+// NarrowsReach reports whether after closes public ports or leaves the default network. Version bac285a6 ignores both.
 func NarrowsReach(before, after appspec.Spec) bool {
 	isOnDefault := func(s appspec.Spec) bool { return slices.Contains(reach.NetworksOf(&s), reach.DefaultNetwork) }
 	return after.Private && !before.Private || isOnDefault(before) && !isOnDefault(after)

@@ -26,7 +26,7 @@ type ReleaseRecord struct {
 	State  string `json:"state"` // ReleaseCurrent, ReleaseOnTrial, ReleaseUndone or ReleaseEarlier
 	Why    string `json:"why"`   // the nodes have undone it; only for the latest
 	Pack   string `json:"pack"`
-	// Verb, Time and Author are unknown for a release that an older form, or two commands at once, have made.
+	// Verb, Time and Author are unknown for a release without a record, as after two commands at once.
 	Verb   string     `json:"verb"`
 	Time   *time.Time `json:"time"`
 	Author stmt.Key   `json:"author,omitzero"`

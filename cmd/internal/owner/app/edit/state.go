@@ -63,7 +63,7 @@ func LoadHistory(ctx context.Context, c *client.Client, st *State) (err error) {
 	records := st.Author.Records(st.Spec.ID)
 	var unnamed []crdt.Secret
 	if len(st.Serving.Secrets) > 0 {
-		if unnamed, err = readOlderSecrets(c, st.Spec.ID); err != nil {
+		if unnamed, err = readReplacedSecrets(c, st.Spec.ID); err != nil {
 			return err
 		}
 	}
@@ -76,7 +76,7 @@ func LoadHistory(ctx context.Context, c *client.Client, st *State) (err error) {
 type Serving struct {
 	Spec    appspec.Spec
 	Secrets []crdt.Secret
-	// Lacking are the secrets whose values an older form has replaced on another machine, named as by storerun.NeededSecret.
+	// Lacking are the secrets whose values neither a record nor this machine has, named as by storerun.NeededSecret.
 	Lacking []string
 }
 

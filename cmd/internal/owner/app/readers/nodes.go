@@ -191,7 +191,7 @@ func futureHosts(hosts hosting.List, root stmt.Key) (out []Reader) {
 		willing := slices.DeleteFunc(slices.Clone(hosts.Nodes), func(n api.Node) bool { return n.Live == "dead" || !nodelabel.Welcomes(n.Labels, &spec) })
 		why := "it names no hosts, so every node that joins may run it; " + phrase.Count(len(willing), "node") + " would now"
 		out = append(out, Reader{Kind: ReaderAnyNode, Why: why}.reading([]string{PartFiles, PartSettings}, allParts))
-	case spec.Labels[nodelabel.Hosts] == "": // an earlier version of form has named the hosts
+	case spec.Labels[nodelabel.Hosts] == "": // a stored spec may name hosts without this label
 		r := Reader{Kind: ReaderVoucher, Key: root, Name: "the network's root key", Why: "can make any node a host, by assigning it to a named operator"}
 		out = append(out, r.reading([]string{PartSettings}, allParts))
 	}

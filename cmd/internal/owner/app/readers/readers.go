@@ -192,7 +192,7 @@ func publicReaders(ctx context.Context, c *client.Client, spec appspec.Spec) (ou
 	}
 	members := Reader{Kind: ReaderMembers, Why: "every member can read its settings and its status, without the values of variables and the app's output"}.reading([]string{PartSettings}, nil)
 	if plain := appinfo.ListPlainVariables(spec.Env); len(plain) > 0 {
-		members.Why += ", and the values that an older form gave to " + strings.Join(plain, ", ")
+		members.Why += ", and the unsealed values of " + strings.Join(plain, ", ")
 	}
 	if self.Network.Public || self.Network.Open {
 		members.Why += "; anybody can join this network"

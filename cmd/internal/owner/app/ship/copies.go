@@ -48,7 +48,7 @@ func copiesOf(s appspec.Spec) storerun.Replication {
 	return storerun.Replication{Mode: s.Replicate, Copies: s.Copies}
 }
 
-// setCopies writes a setting into a spec, with the label that keeps the instance off older nodes.
+// setCopies writes a setting into a spec, with the label that it requires of a node.
 func setCopies(s *appspec.Spec, r storerun.Replication) {
 	if r.Mode == "" && s.Replicate == "" { // the spec may have a mode that this version cannot read
 		return

@@ -317,7 +317,7 @@ func (h *Inheritance) keepPassword(ctx context.Context) error {
 	return nil
 }
 
-// isOpenCopy reports whether s serves the site of locked already, as after the form up of an older version.
+// isOpenCopy reports whether s serves the site of locked already. A stored spec may do so without the password.
 func isOpenCopy(s, locked appspec.Spec) bool {
 	return RunsService(s, locked.Name) || slices.ContainsFunc(domain.Rules(s.Domains), func(r domain.Rule) bool {
 		return domain.Index(domain.Rules(locked.Domains), r.Address()) >= 0

@@ -19,8 +19,8 @@ import (
 // The record of a deletion may be missing, or lack a protection. The nodes' histories then have it. They can only narrow
 // what a successor gets, so their word is enough.
 
-// findUnrecordedFence asks the node's history for the last instance of the same name, because an older form signs no
-// record when it deletes one.
+// findUnrecordedFence asks the node's history for the last instance of the same name, because a stored deletion may have
+// no record.
 func (h *Inheritance) findUnrecordedFence(ctx context.Context) error {
 	records := h.Author.DeletedRecords()
 	if h.Author.NumDeletions() <= len(records) {

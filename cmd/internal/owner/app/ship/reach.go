@@ -85,10 +85,10 @@ func (r Reach) chooseNetworks(c *client.Client, s *appspec.Spec, isNew bool, min
 	return all, nil
 }
 
-// firstNetworks returns those of a service that has none yet. A project that an older version has deployed keeps its
+// firstNetworks returns those of a service that has none yet. A project that is stored without networks keeps its
 // peers, until its owner separates it.
-func firstNetworks(project string, isOlder bool, mine []appspec.Spec) []string {
-	if isOlder || slices.ContainsFunc(listSiblings(mine, project), func(s appspec.Spec) bool { return reach.HasFormerDefault(s.Networks) }) {
+func firstNetworks(project string, isStored bool, mine []appspec.Spec) []string {
+	if isStored || slices.ContainsFunc(listSiblings(mine, project), func(s appspec.Spec) bool { return reach.HasFormerDefault(s.Networks) }) {
 		return []string{reach.FormerDefault, reach.ProjectNetwork(project)}
 	}
 	return []string{reach.ProjectNetwork(project)}
@@ -101,21 +101,21 @@ func listSiblings(mine []appspec.Spec, project string) []appspec.Spec {
 	})
 }
 
-// apply writes the choices into a spec. An older guest obeys no networks, and a confidential one reads its public
-// ports when it boots, so those restart.
+// apply writes the choices into a spec. A guest of version bac285a6 obeys no networks, and a confidential one reads its
+// public ports when it boots, so those restart.
 func (r Reach) apply(s *appspec.Spec, networks []string) {
 	was := *s
 	s.Networks = networks
 	if r.Private != nil {
 		s.Private = *r.Private
 	}
-	isOlder := place.ProtocolIn(s.Labels) < nodelabel.Protocol
-	if was.ID != "" && (isOlder && edit.NarrowsReach(was, *s) || s.IsConfidential() && s.Private != was.Private) {
+	ignoresNetworks := place.ProtocolIn(s.Labels) < nodelabel.Protocol
+	if was.ID != "" && (ignoresNetworks && edit.NarrowsReach(was, *s) || s.IsConfidential() && s.Private != was.Private) {
 		s.Restart++
 	}
 }
 
-// joinSiblings gives the project's own network to those services of an older project that lack it, so that they stay
+// joinSiblings gives the project's own network to those of its stored services that lack it, so that they stay
 // the peers of one that leaves the default network.
 func (r Reach) joinSiblings(ctx context.Context, c *client.Client, s appspec.Spec, mine []appspec.Spec) error {
 	project := s.Env[appinfo.ProjectVariable]

@@ -43,7 +43,7 @@ type Settings struct {
 	// SeparateData accepts further replicas although the only one has data.
 	SeparateData bool
 	Env, Labels  client.Edits
-	// SealVariables also seals the variables that an older form has left plain. Each new release does that too.
+	// SealVariables also seals the variables that are stored in plain text. Each new release does that too.
 	SealVariables bool
 	Region        *string
 	Voters        hosting.Voters

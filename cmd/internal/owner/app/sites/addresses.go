@@ -64,7 +64,7 @@ func formatRecords(findings []Finding) string {
 }
 
 // warnOfBadAddresses names each address record of a name that leads to no ingress at which the name works, and reports
-// whether there is one. It cannot judge a name behind a CDN, or one that leads to an older ingress.
+// whether there is one. It cannot judge a name behind a CDN.
 func (s Survey) warnOfBadAddresses(ctx context.Context, findings []Finding) (found bool) {
 	var all, owned []netip.Addr
 	for _, f := range findings {

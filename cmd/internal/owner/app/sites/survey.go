@@ -23,7 +23,6 @@ import (
 	"github.com/formthefog/formation/crdt/nodelabel"
 	"github.com/formthefog/formation/crdt/reach"
 	"github.com/formthefog/formation/crdt/stmt"
-	"github.com/formthefog/formation/internal/codes"
 	"github.com/formthefog/formation/internal/domain"
 	"github.com/formthefog/formation/internal/lists"
 	"github.com/formthefog/formation/internal/wakeup"
@@ -40,7 +39,7 @@ type Ingress struct {
 	Node stmt.Key
 	Name string
 	api.Sites
-	Err error // it is older, or does not answer
+	Err error // it does not answer
 
 	isOwn bool // the instance's owner is its operator
 }
@@ -105,7 +104,7 @@ func askIngress(ctx context.Context, c *client.Client, node stmt.Key, i api.Inst
 	}
 	for {
 		answer, err := peer.Sites(ctx, i.ID)
-		isBehind := err == nil && answer.Generation < i.Generation || client.ExitCode(err) == api.ExitNotFound && client.Code(err) != codes.NoEndpoint
+		isBehind := err == nil && answer.Generation < i.Generation || client.ExitCode(err) == api.ExitNotFound
 		isBehind = isBehind || err == nil && answer.Sealed < sealed
 		if !isBehind {
 			return answer, err
@@ -158,7 +157,7 @@ func (s Survey) Findings(r domain.Rule) []Finding {
 		case g.Err != nil:
 			f.Reason = g.Err.Error()
 		case isGiven && !cert.Expired && !slices.Contains(cert.Nodes, g.Node):
-			f.State, f.Reason = api.SiteRefused, "it lacks your certificate, because its formd is older, or it is somebody else's and --ingress has not named it"
+			f.State, f.Reason = api.SiteRefused, "it lacks your certificate, because it is somebody else's and --ingress has not named it"
 		case at < 0:
 			f.State, f.Reason = api.SiteRefused, "its operator does not accept the instance"
 		default:

@@ -14,7 +14,7 @@ import (
 	"syscall"
 	"time"
 
-	"github.com/multiformats/go-multiaddr/net"
+	manet "github.com/multiformats/go-multiaddr/net"
 
 	"github.com/formthefog/formation/cmd/internal/protocol/api"
 	"github.com/formthefog/formation/internal/lists"
@@ -82,8 +82,8 @@ func (s Survey) visitAt(ctx context.Context, dial dialFunc, f Finding, a netip.A
 		DialContext:       func(context.Context, string, string) (net.Conn, error) { return dial(ctx, "tcp", address) },
 		TLSClientConfig:   &tls.Config{InsecureSkipVerify: true}, // nothing secret is sent, and no content is read
 	}
-	// A proxy may pass only a domain's path on, or choose an older ingress.
-	greets := f.Path == "" && !s.Instance.Confidential && !slices.ContainsFunc(s.Ingresses, func(g Ingress) bool { return !g.Greets })
+	// A proxy may pass only a domain's path on, or choose an ingress that does not answer.
+	greets := f.Path == "" && !s.Instance.Confidential && !slices.ContainsFunc(s.Ingresses, func(g Ingress) bool { return g.Err != nil })
 	return askProxy(proxy, address, request, greets)
 }
 

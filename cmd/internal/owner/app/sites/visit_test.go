@@ -43,7 +43,7 @@ func TestCheckSeesWhatOnlyAVisitorSees(t *testing.T) {
 			w.WriteHeader(tt.status)
 		}))
 		defer server.Close()
-		s := Survey{Ingresses: []Ingress{{Addresses: []string{ingress}, HTTPSPort: 443, Greets: true}}}
+		s := Survey{Ingresses: []Ingress{{Addresses: []string{ingress}, HTTPSPort: 443}}}
 		found := []Finding{{Host: "shop.test", OwnAddresses: []netip.Addr{netip.MustParseAddr(tt.address)}, URL: "https://shop.test"}}
 		s.visit(t.Context(), func(context.Context, string, string) (net.Conn, error) {
 			if tt.dialErr != nil {

@@ -164,7 +164,7 @@ func CopiesRemedy(i api.Instance) advice.Text {
 	return advice.Textf("to keep copies on other nodes: {form update %s --replicate sync}", i.Name)
 }
 
-// SeparateRemedy takes a service that an older version has deployed off the default network. It keeps its other networks.
+// SeparateRemedy takes a service that was stored without networks off the default network. It keeps its other networks.
 func SeparateRemedy(i api.Instance) advice.Text {
 	own := reach.ProjectNetwork(i.Spec.Env[appinfo.ProjectVariable])
 	others := lists.Filter(reach.NetworksOf(&appspec.Spec{

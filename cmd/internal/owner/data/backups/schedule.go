@@ -11,6 +11,8 @@ import (
 	"strings"
 	"time"
 
+	"github.com/xhit/go-str2duration/v2"
+
 	"github.com/formthefog/formation/cmd/internal/owner/app/edit"
 	"github.com/formthefog/formation/cmd/internal/owner/conn/client"
 	"github.com/formthefog/formation/cmd/internal/owner/data/checkpoints"
@@ -27,7 +29,6 @@ import (
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/internal/lists"
 	"github.com/formthefog/formation/internal/wakeup"
-	"github.com/xhit/go-str2duration/v2"
 )
 
 // ScheduleRequest sets or changes an instance's schedule of backups. Zero values keep what the instance
@@ -284,7 +285,7 @@ func SignSchedule(ctx context.Context, c *client.Client, i api.Instance, s backu
 			return usererr.Errorf(api.ExitFailed, "your instances have too many secrets to add the one for the backups of %s", i.Name).
 				Hint("delete instances that you do not need, and run the command again")
 		},
-		Change: func(spec *appspec.Spec) { // its label keeps the secret away from older nodes
+		Change: func(spec *appspec.Spec) {
 			spec.Backups = appspec.Backups{Seconds: s.Seconds, Keep: s.Keep.String()}
 			spec.Labels = client.Edits{Set: map[string]string{nodelabel.Backups: nodelabel.BackupsMade}}.ApplyTo(spec.Labels)
 		},

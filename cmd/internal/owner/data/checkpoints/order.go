@@ -124,11 +124,7 @@ func (o *dataOrder) bind(ctx context.Context, q checkpointReturn) error {
 			err = node.Checkpoint(ctx, o.inst.ID, request)
 		}
 		if err != nil && ctx.Err() == nil {
-			outcome := "waits for the data"
-			if errors.Is(err, client.ErrOutdated) {
-				outcome = "starts without the data"
-			}
-			progress.Warn(ctx, client.KindCopies, "the standby on %s cannot finish this restore; if it takes over meanwhile, the replica %s: %v", o.c.NodeName(ctx, standby.Node), outcome, err)
+			progress.Warn(ctx, client.KindCopies, "the standby on %s cannot finish this restore; if it takes over meanwhile, the replica waits for the data: %v", o.c.NodeName(ctx, standby.Node), err)
 		}
 	}
 	return ctx.Err()

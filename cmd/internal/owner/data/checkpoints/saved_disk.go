@@ -96,7 +96,8 @@ func Take(ctx context.Context, c *client.Client, i api.Instance, r api.Replica, 
 		return saved, noDisk, err
 	}
 	if saved, err = findCheckpoint(ctx, c, i, r, name); saved.DiskBytes == 0 {
-		noDisk = Omission{Why: "an older version of formd started its VM", Hint: advice.Textf("to include the disk from now on: {form restart %s}", i.Name)}
+		// A node of version bac285a6 does so for a VM that has outlasted an upgrade.
+		noDisk = Omission{Why: "its node has saved only the volumes", Hint: advice.Textf("to include the disk from now on: {form restart %s}", i.Name)}
 	}
 	return saved, noDisk, err
 }

@@ -132,8 +132,8 @@ func findDeletedRecords(ctx context.Context, c *client.Client, h client.Ref) (cl
 }
 
 // hasLeftData reports whether a node has kept a disk of an instance without volumes, or whether h names a replica whose
-// volumes the record's release no longer used. It is also true if an older form has deleted an instance with volumes
-// later. It offers all other volumes.
+// volumes the record's release no longer used. It is also true if an instance with volumes was deleted later, without a
+// record. It offers all other volumes.
 func hasLeftData(ctx context.Context, c *client.Client, h client.Ref, r crdt.Record, acceptLoss bool) (bool, error) {
 	if !wakeup.Sleep(ctx, min(time.Until(r.Time.Add(deletionGrace)), deletionGrace)) {
 		return false, ctx.Err()

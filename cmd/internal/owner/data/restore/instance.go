@@ -147,7 +147,7 @@ func (j *restoreJob) createInstance(ctx context.Context, mark func(*appspec.Spec
 func (j *restoreJob) restoreWithoutData(ctx context.Context) (done Result, err error) {
 	if j.inst.ID == "" {
 		err = j.createInstance(ctx, func(s *appspec.Spec) {
-			if len(s.HeldFor) > 0 { // an older node would start the app
+			if len(s.HeldFor) > 0 {
 				s.Labels = client.Edits{Set: map[string]string{nodelabel.Restores: nodelabel.RestoresRun}}.ApplyTo(s.Labels)
 			}
 		})
@@ -223,7 +223,7 @@ func (j *restoreJob) warnOtherReplicas(ctx context.Context) {
 }
 
 // resumeInstance applies the options of this restore to a waiting instance. The command that created
-// the instance has decided which of the source's secrets it gets. Only an older form has not.
+// the instance has decided which of the source's secrets it gets. A stored spec that waits by its variables has no such decision.
 func (j *restoreJob) resumeInstance(ctx context.Context, mark func(*appspec.Spec)) error {
 	w, err := edit.NewSecretWriter(ctx, j.Client, j.inst)
 	if err != nil {

@@ -266,7 +266,7 @@ func planReturnToRecord(ctx context.Context, c *client.Client, s *store.Store, p
 		next.PackProofs = joinProofs(record.Spec.PackProofs, next.PackProofs)
 	}
 	if len(secrets) > 0 && slices.ContainsFunc(st.History[at+1:], func(r crdt.Record) bool { return r.Verb == "" }) {
-		progress.Warn(ctx, client.KindSecrets, "an older form has changed %s since release %d, and did not record the secrets that it replaced; those keep their present values", i.Name, p.Release)
+		progress.Warn(ctx, client.KindSecrets, "a release of %s after release %d has no record; any secrets that it replaced keep their present values", i.Name, p.Release)
 	}
 	next.Fallback = appspec.Fallback{}
 	p.LeftVolumes = listLeftVolumes(ctx, c, s, i, root)

@@ -17,7 +17,7 @@ import (
 	"github.com/formthefog/formation/internal/jsonfile"
 )
 
-// An older form signs no record when it deletes an instance. It leaves the hosts in a file on its own machine. A
+// A stored deletion may have no record. Its hosts are then in a file beside the store of the machine that deleted it. A
 // node's history has them too, but without the owner's signature, so the owner must confirm those.
 
 // rememberedHosts is the file of one deleted instance.
@@ -61,7 +61,7 @@ func requireRecordedHosts(ctx context.Context, c *client.Client, p *Plan, hosts 
 
 // planWithoutRecord completes the plan for a deleted instance of which only the volumes are left.
 func planWithoutRecord(ctx context.Context, c *client.Client, p *Plan) error {
-	progress.Warn(ctx, client.KindSettings, "the swarm has no record of %s, as after a deletion by an older form; its variables, secrets, added jobs, domains, mode of copies and schedule of backups do not return", p.Name)
+	progress.Warn(ctx, client.KindSettings, "the swarm has no record of %s; its variables, secrets, added jobs, domains, mode of copies and schedule of backups do not return", p.Name)
 	err := c.API().History(ctx, api.HistoryOptions{Instance: p.deleted.instanceID()}, func(e history.PastEvent) error {
 		if e.Fence.IsValid() { // it only narrows, so the node's word is enough
 			p.laterFence = p.laterFence.Narrow(e.Fence)

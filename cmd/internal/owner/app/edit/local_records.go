@@ -14,7 +14,6 @@ import (
 
 	"github.com/formthefog/formation/cmd/internal/owner/conn/client"
 	"github.com/formthefog/formation/crdt"
-	"github.com/formthefog/formation/internal/jsonfile"
 	"github.com/formthefog/formation/internal/whole"
 )
 
@@ -122,27 +121,5 @@ func ForgetLocalRecords(c *client.Client, id string) error {
 	if c.PackStore() == nil {
 		return nil
 	}
-	return errors.Join(os.RemoveAll(localRecordsDir(c, id)), os.RemoveAll(olderSecretsFile(c, id)))
-}
-
-func olderSecretsFile(c *client.Client, id string) string {
-	return filepath.Join(c.PackStore().Dir+"-replaced-secrets", id)
-}
-
-// readOlderSecrets returns the values that an older form on this machine has replaced in an instance's latest release.
-// They have no names.
-func readOlderSecrets(c *client.Client, id string) (values []crdt.Secret, err error) {
-	if c.PackStore() == nil {
-		return nil, nil
-	}
-	var kept []struct{ Sum, Box []byte }
-	if err := jsonfile.ReadIfExists(olderSecretsFile(c, id), &kept); err != nil {
-		return nil, fmt.Errorf("read the secrets of the previous release: %w; to go on without them, delete %s", err, olderSecretsFile(c, id))
-	}
-	for _, k := range kept {
-		s := crdt.Secret{Box: k.Box}
-		copy(s.Sum[:], k.Sum)
-		values = append(values, s)
-	}
-	return values, nil
+	return errors.Join(os.RemoveAll(localRecordsDir(c, id)), os.RemoveAll(replacedSecretsFile(c, id)))
 }
