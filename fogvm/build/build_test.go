@@ -128,6 +128,13 @@ func TestDockerIgnoreErrors(t *testing.T) {
 	}
 }
 
+func TestReincludingAFolderLeavesItsIgnoredFilesOut(t *testing.T) {
+	rules, err := parseIgnore("app/conf/secret\n!/app\n")
+	if err != nil || !rules.matchPathOrParent("app/conf/secret", false) || rules.matchPathOrParent("app/conf/public", false) {
+		t.Errorf("only app/conf/secret must be ignored, as in git: %v", err)
+	}
+}
+
 func FuzzIgnore(f *testing.F) {
 	for _, s := range []string{"*.log\n!a", "[!a-z]/**/x", `\`, "**", "/", "a[]b]", "[\\]"} {
 		f.Add(s, "a/b.log")

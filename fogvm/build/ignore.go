@@ -21,6 +21,10 @@ const (
 // ignoreRules decide which paths COPY of a directory or a glob skips. The syntax is .gitignore's: a
 // later line wins, ! re-includes, a trailing slash matches directories only, and any other slash
 // anchors the pattern to the context. Nothing below an ignored directory can be re-included.
+//
+// go-git's matcher (v5.19.5 and v6.0.0-beta.2) does not fit. It applies a pattern for a directory to everything below
+// that directory, so "!/app" brings back app/secret although a line excludes it, and git does not. Any other match
+// would also change the CIDs of packs.
 type ignoreRules []ignoreRule
 
 type ignoreRule struct {
