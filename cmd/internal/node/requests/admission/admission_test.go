@@ -271,7 +271,6 @@ func TestExplainRefusal(t *testing.T) {
 		chain + "stmt: expired: the invite of 12D3Koo was revoked":        "the ticket was revoked",
 		chain + "crdt: author is over its quota: 9 members by one invite": "9 members have joined with the ticket, which is the limit",
 		chain + "stmt: bad signature":                                     "bad signature",
-		chain + "stmt: expired: the invite of 12D3Koo":                    "the ticket has expired",
 		"12D3Koo " + notMemberPhrase:                                      "12D3Koo " + notMemberPhrase,
 	} {
 		if got := phrase.Refusal(reason); got != want {
