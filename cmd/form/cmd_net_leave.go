@@ -166,7 +166,7 @@ func (a *app) runNetLeave(ctx context.Context, name string) error {
 	return own[0].leave(ctx)
 }
 
-// leaveWithoutStatus ends the interface of an older form, and cleans up after a killed one. Their
+// leaveWithoutStatus cleans up after an interface that was killed, or ends one that is still starting. Its
 // files are named after the network, which only a node can tell.
 func (a *app) leaveWithoutStatus(ctx context.Context) error {
 	none := usererr.Errorf(api.ExitNotFound, "this machine has not joined").Hint("{form net join}")

@@ -52,8 +52,6 @@ func (a *app) installService(ctx context.Context, j meshjoin.Join, old machineJo
 	case err != nil:
 	case isNew && old.Interface != "":
 		err = old.leave(ctx)
-	case isNew:
-		_, err = meshjoin.Stop(ctx, j) // the interface of an older form has no status
 	case old.status != nil && old.status.Program == "":
 		_, err = meshjoin.Stop(ctx, old.status.Join)
 	}

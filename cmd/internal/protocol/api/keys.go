@@ -90,7 +90,7 @@ func CheckPlainAccess(spec *appspec.Spec) error {
 		return nil
 	}
 	return Problemf(ExitFailed, "%s is confidential, so its node cannot reach its commands, logs and ports", spec.Name).
-		WithHint("upgrade form: newer versions connect to the guest itself")
+		WithHint("use form exec, form logs or form forward, which connect to the guest itself")
 }
 
 // withKeys passes the confidential instance of the request's path to a handler.

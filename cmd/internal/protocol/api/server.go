@@ -237,7 +237,6 @@ func NewHandler(c Config) http.Handler {
 		})
 	}
 	mux.HandleFunc("/", func(w http.ResponseWriter, r *http.Request) {
-		// Older versions of form match on "no such endpoint".
 		WriteProblem(w, Problemf(ExitNotFound, "%s %s: no such endpoint; see /v1/openapi.yaml", r.Method, r.URL.Path).WithCode(codes.NoEndpoint))
 	})
 	return s.limitSocketCallers(mux)

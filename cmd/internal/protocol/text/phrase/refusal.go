@@ -24,9 +24,6 @@ func Refusal(reason string) string {
 		return reason
 	}
 	text := refusedInvite.ReplaceAllString(Cause(reason), "the invite in the ticket")
-	if text == "the invite in the ticket" { // older versions give no details
-		return "the ticket has expired"
-	}
 	return strings.NewReplacer(
 		"the invite in the ticket was revoked", "the ticket was revoked",
 		"this node's clock", "the peer's clock",
