@@ -18,7 +18,7 @@ import (
 )
 
 // sampleRoot sets every field, so that the golden file covers them all. Settings stays empty,
-// because a pack without settings must keep the CID that older versions gave it.
+// because a pack without settings must keep the CID under which it is stored.
 func sampleRoot(t testing.TB) rootnode.Root {
 	t.Helper()
 	parent := cidOf(cid.DagCBOR, []byte("parent"))

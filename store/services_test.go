@@ -12,7 +12,7 @@ import (
 func TestPacksWithServices(t *testing.T) {
 	for name, spoil := range map[string]func(r *rootnode.Root, worker *rootnode.Service){
 		"":                    func(*rootnode.Root, *rootnode.Service) {},
-		"an older version":    func(r *rootnode.Root, _ *rootnode.Service) { r.Version = rootnode.ImageVersion },
+		"a lower version":     func(r *rootnode.Root, _ *rootnode.Service) { r.Version = rootnode.ImageVersion },
 		"a name with a path":  func(_ *rootnode.Root, s *rootnode.Service) { s.Name = "../disk" },
 		"one name twice":      func(_ *rootnode.Root, s *rootnode.Service) { s.Name = "web" },
 		"a missing layer":     func(_ *rootnode.Root, s *rootnode.Service) { s.Layers = []int{1} },

@@ -129,9 +129,9 @@ func TestShipKeepsTheDiskUnlessItsOwnerGivesItUp(t *testing.T) {
 		{name: "both flags", next: func(w *packShelf) string { return w.pack("two", "b", nil) }, flags: "--keep-disk --new-disk", keeps: true, same: true,
 			code: api.ExitUsage, says: "cannot be combined"},
 	} {
-		// An instance from the released version of form has no disk name.
-		for _, older := range []bool{false, true} {
-			t.Run(tc.name+map[bool]string{true: ", shipped by an older form"}[older], func(t *testing.T) {
+		// A stored spec may lack the name of its disk.
+		for _, isUnnamed := range []bool{false, true} {
+			t.Run(tc.name+map[bool]string{true: ", without a disk name"}[isUnnamed], func(t *testing.T) {
 				h := newHome(t)
 				h.daemon.listen(t)
 				h.daemon.word = api.StatusSuccess
@@ -144,7 +144,7 @@ func TestShipKeepsTheDiskUnlessItsOwnerGivesItUp(t *testing.T) {
 				}
 				ctx := context.Background()
 				spec := h.daemon.View().InstancesOf(stmt.KeyOf(h.owner))[0]
-				if older {
+				if isUnnamed {
 					h.change(spec.ID, func(s *appspec.Spec) { s.Disk = "" })
 				}
 				must(t, h.daemon.SetNode(ctx, crdt.Node{Holds: []string{first}, Addrs: h.daemon.addrs}))

@@ -44,7 +44,7 @@ former node keeps its part for seven days.`,
 				warned := false
 				printLine := func(l api.LogLine, several bool) error {
 					if o.ByTime && l.Time.IsZero() && !warned {
-						a.p.Warn("some lines have no time, because an older version of formd started their VM; --since cannot choose among them")
+						a.p.Warn("some lines were stored without a time; --since cannot choose among them")
 						warned = true
 					}
 					return a.p.Event(l, formatLogLine(i.Name, l, several, timestamps))

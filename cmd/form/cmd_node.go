@@ -95,7 +95,7 @@ func nodeLimitsText(n api.Node) string {
 	return strings.Join(out, "; ")
 }
 
-// freeOf returns "free of total". Older nodes report only the total.
+// freeOf returns "free of total". A connected node below the floor may report only the total.
 func freeOf(free *uint64, total uint64) string {
 	if free == nil {
 		return phrase.Bytes(total)

@@ -135,7 +135,7 @@ func TestRestoreTakesAStandbysCopyOnlyWithAcceptLoss(t *testing.T) {
 	if !strings.Contains(talk, "may lack the last writes") || !strings.Contains(talk, "using the data of last-0") {
 		t.Errorf("with --accept-loss: %s", talk)
 	}
-	// An older form cannot tell a standby's copy, so it sees none.
+	// A caller sees a standby's copy only if it asks for those.
 	answer := httptest.NewRecorder()
 	h.handlerOf(h.daemon).ServeHTTP(answer, httptest.NewRequest("GET", "/v1/volumes", nil))
 	if got := answer.Body.String(); strings.Contains(got, "last-0") || !strings.Contains(got, "earlier-0") {

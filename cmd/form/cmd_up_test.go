@@ -327,7 +327,7 @@ func TestProjectsThatDifferByAnUnderscoreAreTwo(t *testing.T) {
 func TestUpRecognisesEveryKindOfCrash(t *testing.T) {
 	h := newComposeHome(t)
 	crashes := map[string]codes.Why{
-		"entrypoint exited with code 3":                  {}, // as an older node reports them
+		"entrypoint exited with code 3":                  {}, // a claim omits the code that its text implies
 		"entrypoint was killed by signal 11":             {},
 		"entrypoint could not start: /app: no such file": {},
 		"words that no version has used":                 {Code: codes.Killed, ExitCode: 139},

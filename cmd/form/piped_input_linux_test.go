@@ -32,7 +32,7 @@ func TestPeekingLeavesTheInput(t *testing.T) {
 	for _, f := range []*os.File{file, pipe, os.NewFile(uintptr(pair[0]), "socket")} {
 		in := findPipedInput(f, func() { t.Errorf("%s is silent", f.Name()) })
 		if !in.wasIgnored() {
-			t.Errorf("%s: an older guest drops the input unnoticed", f.Name())
+			t.Errorf("%s: a guest that takes no offers drops the input unnoticed", f.Name())
 		}
 		in.Invite()
 		if got := in.Peek(nil); string(got) != text || in.wasIgnored() {
@@ -77,7 +77,7 @@ func TestASilentPipeDoesNotOutlastTheCommand(t *testing.T) {
 	}
 }
 
-// The guests of a taskHome take no offers, like those of acb620b3.
+// The guests of a taskHome take no offers.
 func TestExecFailsIfTheGuestCannotBeOfferedItsInput(t *testing.T) {
 	h := newTaskHome(t)
 	h.wantMessage("manage start web", api.ExitOK)

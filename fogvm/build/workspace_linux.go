@@ -263,7 +263,7 @@ func readStep(dir string, st Store) (*cachedStep, bool) {
 		}
 	}
 	if c.Entry != nil {
-		// Steps that older versions cached have the digest only beside the entry.
+		// A stored step may have the digest only beside the entry.
 		if err := c.Entry.Files.UnmarshalText([]byte(c.Digest)); err != nil || len(c.Entry.Files) != sha256.Size {
 			return nil, false
 		}

@@ -129,7 +129,7 @@ type Why struct {
 }
 
 // Or returns w if it is valid, and otherwise FromText(text). A receiver calls it on every reason,
-// because an older sender gives no code, and a hostile one gives any.
+// because a claim omits the code that its text implies, and a hostile sender gives any.
 func (w Why) Or(text string) Why {
 	if w.Code.IsValid() && w.ExitCode >= 0 && w.ExitCode <= 255 {
 		return w

@@ -5,7 +5,7 @@ import (
 	"strings"
 )
 
-// phrases are parts of the texts that versions without codes send. "^" marks the start of a text.
+// phrases are parts of the texts that claims and stored events have without a code. "^" marks the start of a text.
 // The first match counts, so a text that quotes another one, or an app's output, comes first.
 //
 // Never change this table, also not for a new code: a claim omits the code that its text implies,

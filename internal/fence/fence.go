@@ -20,15 +20,15 @@ const (
 	Kept  = "kept"
 )
 
-// The signed spec of a guest with a limited network also has the label OlderLabel, which no node has and this version
-// hides. An older form copies that label to its clones and backups, while it omits the fence and Label.
+// The signed spec of a guest with a limited network also has the label OlderLabel, which no node has and a View
+// hides. A stored clone or backup may have that label without the fence and Label, and then gets a closed fence.
 const (
 	OlderLabel = "formation.fenced-in"
 	OlderValue = "upgrade-form"
 )
 
-// OlderHold is among the secrets that a node lists for the volumes of such a guest. If an older form restores them, the
-// app waits for that secret, and so does not run without its fence.
+// OlderHold is among the secrets that a node lists for the volumes of such a guest. It is stored with them, so a
+// restore learns that they had a fence. One that ignores it makes the app wait, rather than run without its fence.
 const OlderHold = "its-fence-is-missing"
 
 // Fence has an instance's limits. The zero value has none.

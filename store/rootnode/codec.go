@@ -106,8 +106,8 @@ type (
 		Firmware   *WireEntry `cbor:"firmware,omitempty"`
 		Runtime    *Runtime   `cbor:"runtime,omitempty"`
 		Author     []byte     `cbor:"author"`
-		// Upgraded overrides Release and Packages, which then are those of Base.AsBuilt. Version 0381f0be ignores this
-		// key. It would replace an instance's disk if the other two changed.
+		// Upgraded overrides Release and Packages, which then are those of Base.AsBuilt. Stored bases have
+		// this layout, and their CIDs depend on it.
 		Upgraded *Contents `cbor:"upgraded,omitempty"`
 	}
 	// WireEntry is an Entry as nodes encode it.

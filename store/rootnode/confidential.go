@@ -6,8 +6,8 @@ import (
 	"strings"
 )
 
-// ConfidentialVersion is the version of a confidential pack or base. Older nodes would run such a pack
-// unprotected, so they must refuse it.
+// ConfidentialVersion is the version of a confidential pack or base. A reader of a lower version would run such a pack
+// unprotected, so it must refuse the pack.
 const ConfidentialVersion = 4
 
 // VerityBlock is the size in bytes of dm-verity's data blocks and hash blocks.
@@ -19,7 +19,7 @@ type Runtime struct {
 	CommandLine string          `json:"command_line" cbor:"cmdline"` // of the kernel; see CommandLineFor
 	Firmware    FirmwareSummary `json:"firmware" cbor:"firmware"`
 	Agent       Digest          `json:"agent" cbor:"agent"` // SHA-256 of /init in the initramfs
-	// OpensVariables is false for an older agent, which refuses to start with a sealed variable.
+	// OpensVariables may be false in a stored base. Its agent then refuses to start with a sealed variable.
 	OpensVariables bool `json:"opens_variables,omitempty" cbor:"variables,omitempty"`
 }
 

@@ -23,7 +23,7 @@ import (
 const (
 	Version = 1
 	// ImageVersion is the version of a pack made of a container image (run.Settings.Image).
-	// Older nodes would stack its layers on Debian and run it as root, so they must refuse it.
+	// A reader of Version would stack its layers on Debian and run it as root, so it must refuse the pack.
 	ImageVersion = 2
 )
 
@@ -183,8 +183,8 @@ func (b *Base) Entries() []Entry {
 }
 
 // SameFiles reports whether both bases contain the same system. Kernels may be compressed
-// differently, so it compares their version and the package lists. An older base has no digest of
-// its root's files; it is compared by packages and provenance.
+// differently, so it compares their version and the package lists. A stored base may lack the digest of
+// its root's files; it is then compared by packages and provenance.
 func (b *Base) SameFiles(o *Base) bool {
 	same := b.Rootfs.SameFiles(o.Rootfs)
 	if !same && (len(b.Rootfs.Files) == 0 || len(o.Rootfs.Files) == 0) {
@@ -201,7 +201,7 @@ type Entry struct {
 	SHA256  Digest  `json:"sha256"`  // of the whole file, 32 bytes
 	Format  string  `json:"format"`  // squashfs | vmlinuz | cpio | raw
 	Chunker string  `json:"chunker"` // how the file was split, usually DefaultChunker
-	// Files is the digest of the files in the image, independent of compression. Older packs lack
+	// Files is the digest of the files in the image, independent of compression. A stored pack may lack
 	// it. The author declares it, and nothing verifies it.
 	Files Digest `json:"files,omitempty"`
 	// Verity is the image's dm-verity root: sha256, hash type 1, blocks of VerityBlock bytes, no salt

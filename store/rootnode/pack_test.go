@@ -19,10 +19,10 @@ func TestBasesThatDifferInCompressionHaveTheSameFiles(t *testing.T) {
 		other *Base
 		same  bool
 	}{
-		"another libzstd":                      {base("b", "files", "2.36"), true},
-		"other files of the same packages":     {base("b", "other", "2.36"), false},
-		"an older base with the same packages": {base("b", "", "2.36"), true},
-		"an older base with other packages":    {base("b", "", "2.35"), false},
+		"another libzstd":                  {base("b", "files", "2.36"), true},
+		"other files of the same packages": {base("b", "other", "2.36"), false},
+		"no digest, the same packages":     {base("b", "", "2.36"), true},
+		"no digest, other packages":        {base("b", "", "2.35"), false},
 	} {
 		if ours := base("a", "files", "2.36"); ours.SameFiles(c.other) != c.same || c.other.SameFiles(ours) != c.same {
 			t.Errorf("%s: want %v", name, c.same)

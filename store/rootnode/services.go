@@ -7,16 +7,16 @@ import (
 	"github.com/formthefog/formation/store/run"
 )
 
-// ServicesVersion is the version of a pack with RunConfig.Services. Older nodes would stack the
-// images of all services and run none of them, so they must refuse it.
+// ServicesVersion is the version of a pack with RunConfig.Services. A reader of a lower version would stack the
+// images of all services and run none of them, so it must refuse the pack.
 const ServicesVersion = 3
 
 // ImagePortsLabel, followed by a compose service's name, is the key of a label with the TCP ports that its image
 // names, separated by spaces. Only a service without ports and health check has it.
 const ImagePortsLabel = "formation.image-ports."
 
-// CallsServicesLabel is the key of a label that marks a pack whose app calls a Service by name. The
-// guests of older nodes do not know such names.
+// CallsServicesLabel is the key of a label that marks a pack whose app calls a Service by name. Such a
+// pack needs a node that runs services.
 const CallsServicesLabel = "formation.calls-services"
 
 // NeedsServices reports whether the pack has services, or calls one.

@@ -93,8 +93,8 @@ func ParentOf(b *rootnode.Base) string {
 	return ""
 }
 
-// HasStockFirmware reports whether b declares Debian's firmware without the hardening. It catches a base from
-// an older build; only CheckRuntime catches one that lies.
+// HasStockFirmware reports whether b declares Debian's firmware without the hardening. It catches a stored base
+// that was built so; only CheckRuntime catches one that lies.
 func HasStockFirmware(b *rootnode.Base) bool {
 	return strings.Contains(b.Provenance, "; "+firmwarePackage) && !strings.Contains(b.Provenance, hardenedTo)
 }

@@ -39,7 +39,7 @@ func TestAKilledBootstrapLeavesNoMountOnTheHost(t *testing.T) {
 	}
 }
 
-// Released versions leave such mounts, and so does a host that refuses a mount namespace.
+// A host that refuses a mount namespace leaves such mounts.
 func TestCleaningUpKeepsTheFilesThatAKilledBuildHadMounted(t *testing.T) {
 	file, parent := hostFile(t), t.TempDir()
 	killed := filepath.Join(parent, workPrefix+"1")

@@ -158,7 +158,7 @@ func TestEveryStreamAppliesItsRuleToEveryCaller(t *testing.T) {
 	}
 }
 
-// Released versions of form refuse a reply with any other field.
+// Version bac285a6 refuses a reply with any other field.
 func TestAStreamReplyCarriesItsHintInTheText(t *testing.T) {
 	reply := ReplyOf(Problemf(ExitNotAllowed, "no").WithHint("ask"))
 	var line strings.Builder

@@ -75,7 +75,7 @@ type LeftVolumes struct {
 	DiskBytes uint64 `json:"disk_bytes,omitempty"`
 	// Stopping means that its VM has not left yet. Only then is it known whether the node keeps the disk.
 	Stopping bool `json:"stopping,omitempty"`
-	// Secrets names the secrets that the instance had. Version acb620b3 did not record them.
+	// Secrets names the secrets that the instance had. Volumes that version acb620b3 has left lack them.
 	Secrets []string `json:"secrets,omitempty"`
 	// Standby is true for a standby's copy, which may lack the last writes.
 	Standby bool `json:"standby,omitempty"`
@@ -92,7 +92,7 @@ func (s *server) handleLeftVolumes(r *http.Request) (any, error) {
 		return append([]LeftVolumes{}, list...), err
 	}
 	list := append([]LeftVolumes{}, s.Guests.LeftVolumes(CallerOf(r.Context()).Owner)...)
-	if r.URL.Query().Get("standbys") != "true" { // an older form would take such a copy for the holder's volumes
+	if r.URL.Query().Get("standbys") != "true" { // a caller that has not asked could take such a copy for the holder's volumes
 		list = slices.DeleteFunc(list, func(v LeftVolumes) bool { return v.Standby })
 	}
 	return list, nil

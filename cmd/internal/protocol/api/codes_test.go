@@ -55,12 +55,12 @@ func TestProblemHasTheCodeOfItsCause(t *testing.T) {
 	}
 }
 
-func TestOlderReadersIgnoreTheCodeOfAStreamReply(t *testing.T) {
+func TestTheCodeOfAStreamReplyIsNoField(t *testing.T) {
 	var line bytes.Buffer
 	if err := WriteHeader(&line, StreamReply{Error: "reworded", Exit: ExitUnreachable, Code: codes.PortClosed}); err != nil {
 		t.Fatal(err)
 	}
-	var old struct { // as both released versions read it
+	var old struct { // as version bac285a6 reads it
 		OK    bool
 		Error string
 		Exit  int
@@ -68,12 +68,12 @@ func TestOlderReadersIgnoreTheCodeOfAStreamReply(t *testing.T) {
 	dec := json.NewDecoder(bytes.NewReader(line.Bytes()))
 	dec.DisallowUnknownFields()
 	if err := dec.Decode(&old); err != nil || old.Error != "reworded" || old.Exit != ExitUnreachable {
-		t.Errorf("an older reader gets %+v, %v", old, err)
+		t.Errorf("a strict reader gets %+v, %v", old, err)
 	}
 	line.WriteString(`{"error": "it ended meanwhile: EOF", "exit": 1}` + "\n")
 	var reply StreamReply
-	var older VolumesReply
-	if err := errors.Join(ReadHeader(&line, &reply), ReadHeader(&line, &older)); err != nil || codes.Of(reply.Err()) != codes.PortClosed || codes.Of(older.Err()) != codes.VMEnded {
-		t.Errorf("got %+v and %+v, %v", reply, older, err)
+	var uncoded VolumesReply
+	if err := errors.Join(ReadHeader(&line, &reply), ReadHeader(&line, &uncoded)); err != nil || codes.Of(reply.Err()) != codes.PortClosed || codes.Of(uncoded.Err()) != codes.VMEnded {
+		t.Errorf("got %+v and %+v, %v", reply, uncoded, err)
 	}
 }

@@ -16,7 +16,7 @@ import (
 type LogLine struct {
 	Slot int       `json:"slot"`
 	Text string    `json:"text"`
-	Time time.Time `json:"time,omitzero"` // when the node received it; zero if an older version did
+	Time time.Time `json:"time,omitzero"` // when the node received it; a stored line may lack it
 }
 
 // LogOptions selects log lines of one replica.

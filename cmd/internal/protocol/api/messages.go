@@ -122,7 +122,7 @@ type Spec struct {
 	MemoryBytes   uint64            `json:"memory_bytes"`
 	BorrowedBytes uint64            `json:"borrowed_memory_bytes,omitempty"`
 	DiskBytes     uint64            `json:"disk_bytes"`
-	Env           map[string]string `json:"env,omitempty"`        // form's own marks, and the variables of older versions
+	Env           map[string]string `json:"env,omitempty"`        // form's own marks, and the unsealed variables of a stored spec
 	SealedEnv     map[string]string `json:"sealed_env,omitempty"` // see package variable
 	SSHKeys       []string          `json:"ssh_keys,omitempty"`
 	Expose        []string          `json:"expose,omitempty"`
@@ -240,7 +240,7 @@ type Self struct {
 	Accept   string   `json:"accept"`            // the --accept policy in its textual form
 	API      string   `json:"api"`               // unix:///path, empty over libp2p
 	Web      string   `json:"web"`               // host:port or off
-	Gateway  string   `json:"gateway,omitempty"` // host:port or off; older nodes have none
+	Gateway  string   `json:"gateway,omitempty"` // host:port or off
 	Metrics  string   `json:"metrics"`
 	DataDir  string   `json:"data_dir"` // empty over libp2p
 	Uptime   float64  `json:"uptime_seconds"`

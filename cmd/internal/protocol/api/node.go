@@ -24,13 +24,13 @@ type Node struct {
 	CPUs   int      `json:"cpus"`
 	Memory uint64   `json:"memory_bytes"`
 	Disk   uint64   `json:"disk_bytes"`
-	// FreeMemory and FreeDisk are the capacity that replicas leave. Older nodes omit them.
+	// FreeMemory and FreeDisk are the capacity that replicas leave. An answering node below the floor may omit them.
 	FreeMemory *uint64           `json:"free_memory_bytes,omitempty"`
 	FreeDisk   *uint64           `json:"free_disk_bytes,omitempty"`
 	Labels     map[string]string `json:"labels"`
 	Region     string            `json:"region"`
 	Version    string            `json:"version"`
-	Features   []string          `json:"features"` // see plan.OwnFeatures; never null
+	Features   []string          `json:"features"` // see nodelabel.OwnFeatures; never null
 	Accel      string            `json:"accel"`
 	Draining   bool              `json:"draining"`
 	Restarts   uint64            `json:"restarts"`
@@ -39,7 +39,7 @@ type Node struct {
 	Instances  int               `json:"instances"` // number of its claims
 	Copies     int               `json:"copies"`    // number of the copies that it keeps as a standby
 	Holds      []string          `json:"holds"`     // CIDs that it stores completely
-	// StrangerLimits is zero for an older node, which limits no guest.
+	// StrangerLimits is zero in a brief list, and for a node below the floor, which may limit no guest.
 	StrangerLimits StrangerLimits `json:"stranger_limits,omitzero"`
 	// Operator is the key that the root key assigned the node to, or zero.
 	Operator stmt.Key `json:"operator,omitzero"`
@@ -172,7 +172,7 @@ func (s *server) listEntryNodes(v *crdt.View, self stmt.Key, owner string) []Nod
 const StateLabel = "formd.state"
 
 // withoutDetails drops the large parts of a record, which no overview shows. The labels stay if they report trouble, a witness
-// or an older version.
+// or a lower protocol number.
 func withoutDetails(n crdt.Node) crdt.Node {
 	isOlder := place.ProtocolIn(n.Labels) < nodelabel.Protocol
 	if n.Addrs, n.Holds, n.Operators = nil, nil, nil; !isOlder && !nodelabel.Unwritable(n.Labels) && !nodelabel.IsShortOfMemory(n.Labels) && !nodelabel.IsWitness(n.Labels) && n.Labels[StateLabel] == "" {

@@ -58,7 +58,7 @@ func (s *server) lockRevision(r *http.Request) (unlock func(), err error) {
 }
 
 // SubmitOn is Submit for statements that build on a Revision of an instance. If the node has another one, it stores
-// nothing, and isStale is true. An older node does not compare them.
+// nothing, and isStale is true.
 func (c *Client) SubmitOn(ctx context.Context, instance, revision string, raws [][]byte) (isStale bool, err error) {
 	query := url.Values{"instance": {instance}, "revision": {revision}}
 	_, err = send[SubmitResponse](ctx, c, http.MethodPost, "/v1/statements?"+query.Encode(), SubmitRequest{Statements: raws})

@@ -87,7 +87,7 @@ type StreamReply struct {
 }
 
 // WriteHeader writes v as one JSON line of at most MaxHeader bytes. The code of a reply follows on the
-// same line as a JSON string: older versions refuse an unknown field, but ignore a second value.
+// same line as a JSON string: version bac285a6 refuses an unknown field, and reads the code there.
 func WriteHeader(w io.Writer, v any) error {
 	b, err := json.Marshal(v)
 	if err != nil {
@@ -153,8 +153,8 @@ func (r StreamReply) Err() error {
 	return p
 }
 
-// hintPrefix separates a hint from the text of StreamReply.Error. Released versions of form refuse
-// a reply with a new field, and print this text as an error and its hint.
+// hintPrefix separates a hint from the text of StreamReply.Error. Version bac285a6 refuses
+// a reply with a new field, and looks for the hint there.
 const hintPrefix = "\nhint: "
 
 // ReplyOf returns the StreamReply that reports err, which may be nil.

@@ -177,7 +177,7 @@ func ofSettings(i api.Instance, names crdt.NodeNames) (found []Finding) {
 	return found
 }
 
-// listPlainValues names the variables and jobs that an older form has left unsealed.
+// listPlainValues names the variables and jobs that a stored spec has unsealed.
 func listPlainValues(i api.Instance) []string {
 	names := appinfo.ListPlainVariables(i.Spec.Env)
 	for _, j := range i.Spec.Jobs {

@@ -21,7 +21,7 @@ func Convert(j run.Job, service string) appspec.Job {
 	return appspec.Job{Cron: j.Cron, Zone: j.Zone, Command: j.Command, Seconds: uint64(j.Timeout), Service: service}
 }
 
-// Replace gives a spec exactly these jobs, and the label that keeps it off older nodes. A job whose
+// Replace gives a spec exactly these jobs, and the label that a spec with jobs requires. A job whose
 // schedule stays the same keeps its place in time.
 func Replace(s *appspec.Spec, jobs map[string]appspec.Job) {
 	before := s.Jobs

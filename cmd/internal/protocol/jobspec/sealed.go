@@ -14,7 +14,7 @@ import (
 // CommandName is the name under which commands are sealed. No variable has it.
 const CommandName = "(job)"
 
-// FindSealed returns the box of a job's command. It reports false for a plain command, as an older form has written it.
+// FindSealed returns the box of a job's command. It reports false for a plain command, which a stored spec may have.
 func FindSealed(instance string, command []string) (variable.Sealed, bool) {
 	if len(command) != 1 || !variable.IsSealed(command[0]) {
 		return variable.Sealed{}, false

@@ -21,7 +21,7 @@ func Compute(owner stmt.Key, rootBlock []byte) string {
 
 const membersPrefix = "members:"
 
-// ForMembers is Compute for a publication that only the network's members may use. An older node takes it for a wrong
+// ForMembers is Compute for a publication that only the network's members may use. Version bac285a6 takes it for a wrong
 // proof, and so does not give the pack to the world.
 func ForMembers(owner stmt.Key, rootBlock []byte) string {
 	return membersPrefix + Compute(owner, slices.Concat([]byte(membersPrefix), rootBlock))

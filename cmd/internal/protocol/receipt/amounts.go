@@ -57,7 +57,7 @@ type Source string
 // The sources, from best to worst.
 const (
 	Measured Source = "measured"
-	// Partial is a VM that an older formd started. Its disk and network traffic are missing, and so is
+	// Partial is in stored receipts, for a VM whose shim had no meter. Its disk and network traffic are missing, and so is
 	// the time in which formd did not run.
 	Partial Source = "partial"
 	// Fake is a VM of the fake driver. It has only times and reserved sizes.

@@ -67,7 +67,7 @@ func NewInviteBody(r api.InviteRequest, roles []stmt.Role, now time.Time) stmt.I
 }
 
 // MakePublic checks the request for a public ticket, and makes the network public. older names the nodes
-// below plan.ProtocolFloor, and is empty if there are none.
+// below nodelabel.ProtocolFloor, and is empty if there are none.
 func (r Rules) MakePublic(ctx context.Context, req api.InviteRequest, older string) error {
 	if err := r.requireKey("make a public ticket"); err != nil {
 		return err

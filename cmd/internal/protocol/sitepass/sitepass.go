@@ -21,7 +21,7 @@ import (
 const SecretName = "formation.site-password"
 
 // Nodes that check passwords set Label to Checked. An instance with a password requires the label, because
-// an older node would serve the site to everybody.
+// a node without it would serve the site to everybody.
 const (
 	Label   = "formd.passwords"
 	Checked = "checked"

@@ -107,7 +107,7 @@ type Client struct {
 	namesAt time.Time
 }
 
-// Dial connects to a swarm. The error wraps ErrOutdated if the node is below plan.ProtocolFloor.
+// Dial connects to a swarm. The error wraps ErrOutdated if the node is below nodelabel.ProtocolFloor.
 func Dial(ctx context.Context, cfg Config) (_ *Client, err error) {
 	step := progress.Start(ctx, KindConnect, "connecting")
 	defer step.Done()

@@ -50,7 +50,7 @@ const (
 )
 
 // acquire opens the store for its first user. Several processes can share it, so a build blocks
-// nobody. Older versions of form lock it exclusively; acquire waits up to lockWait for them.
+// nobody. Each of their transactions locks it, and acquire waits up to lockWait for its turn.
 func (s *Store) acquire(ctx context.Context) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()

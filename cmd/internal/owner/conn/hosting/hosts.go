@@ -32,7 +32,7 @@ type Choice struct {
 // IsMade reports whether the owner has chosen hosts, or has allowed any.
 func (h Choice) IsMade() bool { return h.IsAny || len(h.Keys) > 0 }
 
-// Apply writes the choice into a spec, with the label that keeps the instance off older nodes.
+// Apply writes the choice into a spec, with the label that a spec with named hosts requires.
 func (h Choice) Apply(s *appspec.Spec) {
 	if !h.IsMade() {
 		return

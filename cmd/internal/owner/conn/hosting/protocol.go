@@ -103,7 +103,7 @@ func hasOnlyData(i api.Instance, node stmt.Key) bool {
 	})
 }
 
-// RequireHostsAboveFloor fails if a live node below plan.ProtocolFloor has a replica of one of these instances, or a
+// RequireHostsAboveFloor fails if a live node below nodelabel.ProtocolFloor has a replica of one of these instances, or a
 // copy. Such a node could ignore a change, or give the replica up with its data. The error wraps client.ErrOutdated.
 func RequireHostsAboveFloor(ctx context.Context, c *client.Client, instances ...api.Instance) error {
 	var hosts []stmt.Key

@@ -46,7 +46,7 @@ func LimitsText(q stmt.Quota) string {
 	return strings.Join(out, ", ")
 }
 
-// StrangerLimitsText describes the limits that a node publishes; "" for an older node, which has none.
+// StrangerLimitsText describes the limits that a node publishes; "" if it publishes none.
 func StrangerLimitsText(l api.StrangerLimits) string {
 	if l.ClosedPorts == nil {
 		return ""

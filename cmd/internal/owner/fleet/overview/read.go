@@ -48,7 +48,7 @@ func Read(ctx context.Context, c *client.Client) (Swarm, error) {
 		return Swarm{}, err
 	}
 	if at := slices.IndexFunc(nodes, func(n api.Node) bool { return n.Self }); at >= 0 {
-		nodes[at].Labels = self.Node.Labels // an older node leaves out those that tell its version
+		nodes[at].Labels = self.Node.Labels // version bac285a6 leaves a brief list without the labels that tell a node's version
 	}
 	names := attention.NameNodes(nodes)
 	s := Swarm{

@@ -35,7 +35,7 @@ func (p *AddPlan) planPublicAddress(ctx context.Context) {
 	}
 }
 
-// dropLostAddresses removes former public addresses from those of the ingress, where older versions wrote them.
+// dropLostAddresses removes former public addresses from those of the ingress, where a stored formd.toml may repeat them.
 func (s *settings) dropLostAddresses(former []string) {
 	isLost := func(a string) bool { return slices.Contains(former, a) && !slices.Contains(s.PublicAddress, a) }
 	if slices.ContainsFunc(s.IngressAddress, isLost) && !slices.Contains(s.keys, "ingress-address") {
@@ -44,7 +44,8 @@ func (s *settings) dropLostAddresses(former []string) {
 	}
 }
 
-// withdrawPublicAddress is for a formd that would not start with that key. Only its ingress can learn the address.
+// withdrawPublicAddress is for a server that keeps a formd below the floor, which would not start with that key. Only
+// its ingress can learn the address.
 func (s *settings) withdrawPublicAddress() {
 	s.keys = slices.DeleteFunc(s.keys, func(key string) bool { return key == publicAddressKey })
 	if s.Ingress && len(s.IngressAddress) == 0 {

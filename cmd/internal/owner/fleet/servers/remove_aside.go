@@ -66,7 +66,7 @@ func listDeletedVolumes(ctx context.Context, c *client.Client, n api.Node) (list
 		return nil, err
 	}
 	list, err = node.DeletedVolumes(ctx)
-	if client.Code(err) == codes.NoEndpoint { // such a node keeps no volumes, and its owner must be able to remove it
+	if client.Code(err) == codes.NoEndpoint { // such a node is below the floor and keeps no volumes, and its owner must be able to remove it
 		return nil, nil
 	}
 	return list, err

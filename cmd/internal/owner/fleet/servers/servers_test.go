@@ -140,7 +140,7 @@ func TestIngressIsChosenOnce(t *testing.T) {
 		p := AddPlan{server: &server{facts: c.facts}, settings: s, bySSH: []netip.Addr{netip.MustParseAddr(c.ssh)}, founds: c.founds, isNew: !c.isOld}
 		err = p.planIngress(t.Context())
 		p.planPublicAddress(t.Context())
-		p.settings.withdrawPublicAddress() // as for an older formd
+		p.settings.withdrawPublicAddress() // as for a formd below the floor
 		if got := fmt.Sprint(p.settings.Ingress, p.settings.IngressAddress); err == nil && got != c.want || err != nil && !strings.Contains(err.Error(), c.want) {
 			t.Errorf("%s: %s, %v", name, got, err)
 		}

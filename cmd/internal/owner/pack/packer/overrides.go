@@ -84,7 +84,7 @@ func (o *Overrides) Add(flag, value string) (err error) {
 		v.value = path.Clean(value)
 		v.setting, err = "ephemeral "+v.value, storerun.Settings{Ephemeral: []string{v.value}}.Check()
 	case "memory", "disk":
-		v.value = phrase.InFormfileSyntax(value) // older versions read the value from the pack
+		v.value = phrase.InFormfileSyntax(value) // a pack stores the value in that syntax
 		err = v.parseAsInstruction(flag, v.value)
 	default:
 		err = v.parseAsInstruction(flag, value)

@@ -51,7 +51,7 @@ const (
 const (
 	SourceSame       = "same"
 	SourceDifferent  = "different"  // the pack records other steps, files or packages
-	SourceUnrecorded = "unrecorded" // as in images, and in the packs of older versions
+	SourceUnrecorded = "unrecorded" // as in images; a stored pack may lack its source too
 )
 
 // RebuildResult is the comparison of a pack with its rebuild. Its texts may come from the pack or

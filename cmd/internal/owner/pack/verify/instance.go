@@ -54,8 +54,7 @@ func (v Verifier) VerifyInstance(ctx context.Context, r Request) (Result, error)
 	return v.verifyChain(ctx, r, collected, want, true)
 }
 
-// collectChain needs only routes that every released node has, unless the instance is confidential.
-// It leaves out the claims of dead nodes.
+// collectChain leaves out the claims of dead nodes.
 func collectChain(ctx context.Context, c *client.Client, i api.Instance) (*chain.Chain, error) {
 	network, err := c.Network(ctx)
 	if err != nil {

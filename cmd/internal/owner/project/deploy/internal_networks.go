@@ -8,8 +8,8 @@ import (
 	"github.com/formthefog/formation/internal/fence"
 )
 
-// closeInternal keeps a new service that has only internal networks from the internet. Earlier versions ignored that key, so
-// a service that they have deployed may depend on the way out. It keeps it, also in another VM, and gets a warning.
+// closeInternal keeps a new service that has only internal networks from the internet. A stored service may have
+// such networks and no fence, and may depend on the way out. It keeps it, also in another VM, and gets a warning.
 func (d *Plan) closeInternal(s *service, r *compose.Release) {
 	internal, all := s.CountInternal()
 	if internal == 0 || r.Run.Fence.Egress != fence.Any || s.old.Fence.Egress != fence.Any {

@@ -44,7 +44,7 @@ func listStopLevels(all []projectInstance) (levels [][]projectInstance) {
 	}
 }
 
-// listNeeds returns the client.Settings.Needs of a service that gets a pack. An instance of an older form gets
+// listNeeds returns the client.Settings.Needs of a service that gets a pack. A stored spec that lacks them gets
 // its needs only with another pack, so that an unchanged project stays unchanged.
 func (d *Plan) listNeeds(s *service, pack string) []string {
 	if len(s.old.Needs) == 0 && s.old.Pack == pack {

@@ -230,7 +230,7 @@ func (d *Plan) readPast(ctx context.Context) error {
 		if err != nil {
 			return err
 		}
-		if previous, ok := reach.Previous(&i.Spec); ok && len(past) == 0 { // older nodes keep no records
+		if previous, ok := reach.Previous(&i.Spec); ok && len(past) == 0 { // a stored instance may lack records
 			past = append(past, crdt.Record{Spec: previous})
 		}
 		d.past[i.ID], d.present[n].hadVolumes = append(past, crdt.Record{Spec: i.Spec}), hadVolumes(past)

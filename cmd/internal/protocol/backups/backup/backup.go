@@ -26,8 +26,8 @@ import (
 // Versions of the format.
 const (
 	VersionDisk = 2
-	// VersionSystem adds the replica's disk. It is a new version so that an older form, which would
-	// restore only the volumes, refuses the file.
+	// VersionSystem adds the replica's disk. A reader of VersionDisk would
+	// restore only the volumes, and so must refuse the file.
 	VersionSystem = 3
 	// VersionSettings has neither disk nor volumes. Nodes write it for a project's service that has several replicas.
 	VersionSettings = 4
@@ -37,7 +37,7 @@ const (
 type Manifest struct {
 	Version  int               `json:"version"`            // set by WriteDisks
 	Name     string            `json:"name"`               // of the instance
-	Instance string            `json:"instance,omitempty"` // its ID; older versions did not record it
+	Instance string            `json:"instance,omitempty"` // its ID; a stored backup may lack it
 	Slot     int               `json:"slot"`
 	Made     time.Time         `json:"made"`
 	Pack     string            `json:"pack"` // its CID
@@ -47,7 +47,7 @@ type Manifest struct {
 	// that it has only the disk.
 	DiskBytes uint64 `json:"disk_bytes,omitempty"`
 	NoVolumes bool   `json:"no_volumes,omitempty"`
-	// Settings is nil in a backup of an older form, which recorded not even the names of secrets.
+	// Settings may be nil in a stored backup, which then lacks even the names of secrets.
 	Settings *Settings `json:"settings,omitempty"`
 	// Confidential is nil unless the disks are encrypted.
 	Confidential *Confidential `json:"confidential,omitempty"`
@@ -62,8 +62,8 @@ type Manifest struct {
 
 // Settings are the settings of an instance that its pack does not determine.
 type Settings struct {
-	// Whole is nil in a backup of an older version. The fields up to Domains repeat parts of it for those versions,
-	// so use Manifest.Spec, and add no others.
+	// Whole may be nil in a stored backup, which then has only the fields up to Domains. Those repeat parts of Whole,
+	// and --json prints them. Use Manifest.Spec, and add no others.
 	Whole *appspec.Spec `json:"-"`
 
 	Labels     map[string]string      `json:"labels,omitempty"`

@@ -37,7 +37,7 @@ func Describe(s appspec.Spec, slot int) Manifest {
 		needed = append(needed, sitepass.SecretName)
 	}
 	if !s.Fence.Network().IsZero() && s.Labels[fence.Label] != "" {
-		labels[fence.Label] = fence.Kept // an older form ignores Whole, and thus restores an instance without a network
+		labels[fence.Label] = fence.Kept // a reader that ignores Whole thus restores an instance without a network
 	}
 	hosts := s.Labels[appspec.HostsLabel]
 	if s.AnyHost {
@@ -71,14 +71,7 @@ func (m Manifest) Spec() (s appspec.Spec) {
 	if saved.Whole != nil {
 		s = *saved.Whole
 	} else {
-		s = appspec.Spec{
-			Env:    m.Env,
-			Labels: saved.Labels,
-			Region: saved.Region, SSHKeys: saved.SSHKeys, Operators: saved.Operators, AnyHost: saved.Hosts == HostsAny,
-			Replicate: saved.Replicate, Copies: saved.Copies, JobsPaused: saved.JobsPaused,
-			Jobs:    saved.Jobs,
-			Domains: saved.Domains,
-		}
+		s = saved.specFromParts(m.Env)
 	}
 	s.ID, s.Name, s.Pack, s.Replicas = m.Instance, m.Name, m.Pack, max(m.Replicas, 1)
 	if m.LacksItsFence() {
@@ -91,12 +84,6 @@ func (m Manifest) Spec() (s appspec.Spec) {
 		s.Labels = labels
 	}
 	return s
-}
-
-// LacksItsFence reports whether an older form has made the backup, of a guest with a limited network. Spec then has a
-// closed fence.
-func (m Manifest) LacksItsFence() bool {
-	return m.Settings != nil && m.Settings.Whole == nil && m.Settings.Labels[fence.OlderLabel] == fence.OlderValue
 }
 
 // ListMissing names the settings of a Manifest.Spec that an instance lacks, or has with another value.

@@ -7,7 +7,7 @@ import (
 	"github.com/formthefog/formation/internal/fence"
 )
 
-func TestOlderFormFindsTheLabelOfAFence(t *testing.T) {
+func TestTheLabelsOfAManifestShowAFence(t *testing.T) {
 	for f, want := range map[fence.Fence]string{{Egress: "a.test"}: fence.Kept, {Isolated: true}: fence.Kept, {Expires: 100}: "", {}: ""} {
 		var s appspec.Spec
 		s.SetFence(f)
@@ -17,7 +17,7 @@ func TestOlderFormFindsTheLabelOfAFence(t *testing.T) {
 	}
 }
 
-func TestAnOlderFormsBackupOfAFencedGuestIsClosed(t *testing.T) {
+func TestAStoredBackupThatLacksItsFenceIsClosed(t *testing.T) {
 	m := Manifest{Settings: &Settings{Labels: map[string]string{fence.OlderLabel: fence.OlderValue}}}
 	if s := m.Spec(); !m.LacksItsFence() || s.Fence != fence.Closed || len(s.Labels) > 0 {
 		t.Errorf("the fence is %+v, and the labels are %v", s.Fence, s.Labels)

@@ -67,7 +67,7 @@ type Problem struct {
 const (
 	Unreachable receipt.Fault = "unreachable" // the node did not answer
 	Failed      receipt.Fault = "failed"      // it answered with an error
-	Outdated    receipt.Fault = "outdated"    // its formd measures nothing
+	Outdated    receipt.Fault = "outdated"    // its formd is below the floor
 	Gone        receipt.Fault = "gone"        // it had receipts, and has left the network
 	Overlap     receipt.Fault = "overlap"     // two of its receipts cover the same time
 	OneNode     receipt.Fault = "one-node"    // the caller has no key, so only the connected node was asked
