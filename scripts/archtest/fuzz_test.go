@@ -232,7 +232,6 @@ var decoders = []struct{ dir, fn, fuzz, reason string }{
 	{"cmd/internal/protocol/api", "ReadHeader", "FuzzReadHeader", ""},
 	{"cmd/internal/protocol/api", "readEvents", "FuzzReadEvents", ""},
 	{"cmd/internal/protocol/text/settings", "Decode", "FuzzDecode", ""},
-	{"cmd/internal/protocol/text/settings", "parseBool", "FuzzDecode", ""},
 	{"fogvm/copies/disklog", "readFrame", "FuzzFollow", ""},
 	{"fogvm/copies/disklog", "sender.receive", "FuzzFeed", ""},
 	{"fogvm/copies/disklog", "ReadFile", "", "opens a file, and interprets nothing"},

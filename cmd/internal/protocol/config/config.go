@@ -38,8 +38,8 @@ type Config struct {
 	Listen []string `toml:"listen"` // multiaddrs; empty means TCP and QUIC on DefaultPort or the next free port
 	// PublicAddress lists addresses that lead to this host, although no interface has them.
 	PublicAddress []string `toml:"public-address"`
-	Bootstrap     []string `toml:"bootstrap"`              // multiaddrs with /p2p/…
-	Join          string   `toml:"join" settings:"secret"` // ticket, or the domain of a public network
+	Bootstrap     []string `toml:"bootstrap"` // multiaddrs with /p2p/…
+	Join          string   `toml:"join"`      // ticket, or the domain of a public network
 	// JoinFile names a file with the ticket, in place of Join. InviteFile receives the first ticket
 	// of a new network; if it is empty, the ticket goes to standard error.
 	JoinFile    string `toml:"join-file"`

@@ -89,7 +89,7 @@ func TestBadFilesSayWhere(t *testing.T) {
 		{"two unknown", "foo = 1\nbar = 2\n", "f.toml:2:1: unknown key \"bar\""},
 		{"table", "[p2p]\nport = 1\n", "unknown key"},
 		{"code page", "region = \"Z\xfcrich\"\n", "f.toml:1:12: not UTF-8: byte 0xfc: save the file as UTF-8 text"},
-		{"no quotes", "region = eu\n", "write region = \"eu\""},
+		{"no quotes", "region = eu\n", "as in region = \"…\""},
 		{"type", "data = 5\n", "f.toml:1:8:"},
 		{"size", "memory = \"lots\"\n", "\"lots\" is not a size"},
 		{"syntax", "data = \n", "f.toml:1:"},
@@ -106,11 +106,11 @@ func TestBadFilesSayWhere(t *testing.T) {
 	}
 }
 
-// Every list key accepts a single string, and every value may be quoted.
+// Every list key accepts a single string, and sizes and durations may be bare numbers.
 func TestSpellingsOfValues(t *testing.T) {
 	key := stmt.Key{1}.String()
 	c, err := Parse([]byte("\ufefflisten = \"/ip4/0.0.0.0/tcp/1\"\r\nbootstrap = ''\r\nallow-egress = '10.1.0.0/16'\r\ningress-domain = 'a.test'\r\n"+
-		"label = 'a=1'\r\naccept = 'any'\r\noperator = '"+key+"'\r\ncpus = '2'\r\nmemory = 4294967296\r\ntakeover-delay = 3\r\nstop-vms = 'yes'\r\n"), Default(env(true)))
+		"label = 'a=1'\r\naccept = 'any'\r\noperator = '"+key+"'\r\ncpus = 2\r\nmemory = 4294967296\r\ntakeover-delay = 3\r\nstop-vms = true\r\n"), Default(env(true)))
 	if err != nil {
 		t.Fatal(err)
 	}

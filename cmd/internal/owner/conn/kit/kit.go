@@ -92,7 +92,7 @@ func (d Dir) Store() string { return filepath.Join(d.Data, "store") }
 type Config struct {
 	API            string   `toml:"api" json:"api"`                         // unix:///path of a local formd; empty: the default socket
 	Hosts          []string `toml:"hosts" json:"hosts"`                     // multiaddrs with /p2p/… to ask when no formd runs here
-	Ticket         string   `toml:"ticket" json:"-" settings:"secret"`      // the swarm's ticket: as secret as a password
+	Ticket         string   `toml:"ticket" json:"-"`                        // the swarm's ticket: as secret as a password
 	Owner          string   `toml:"owner" json:"owner"`                     // public key of key-file, so that reading needs no password
 	KeyFile        string   `toml:"key-file" json:"key_file"`               // the owner's key; relative to the kit's folder
 	PasswordFile   string   `toml:"password-file" json:"password_file"`     // a file with the key's password; optional

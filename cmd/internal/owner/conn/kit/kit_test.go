@@ -83,7 +83,7 @@ func TestAMovedKitFindsThePasswordBesideItsKey(t *testing.T) {
 
 func TestParseAcceptsEditorEncodings(t *testing.T) {
 	for name, text := range map[string]string{
-		"a string instead of a list": "hosts = 'h'\nssh-keys = 'k'\nbase-publishers = 'p'\njoin-formnet = 'true'\n",
+		"a string instead of a list": "hosts = 'h'\nssh-keys = 'k'\nbase-publishers = 'p'\njoin-formnet = true\n",
 		"Windows":                    "\ufeffhosts = [\"h\"]\r\nssh-keys = [\"k\"]\r\nbase-publishers = \"p\"\r\njoin-formnet = true\r\n",
 	} {
 		want := Config{Hosts: []string{"h"}, SSHKeys: []string{"k"}, BasePublishers: []string{"p"}, JoinFormnet: true}

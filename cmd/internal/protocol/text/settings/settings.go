@@ -1,23 +1,22 @@
 // Package settings reads a flat, hand-written TOML file into a struct.
 //
 // Guarantees:
-//   - Unknown keys are errors. Every error has the form FILE:LINE:COL: message, names the key and,
-//     where possible, suggests the corrected line.
-//   - Unambiguous other spellings are accepted. A string in place of a list is a list of one, an
-//     empty string is an empty list, and a number or a boolean may be quoted.
-//   - The file may have any encoding that package textfile reads. Non-breaking spaces outside
-//     quotes count as spaces.
+//   - Unknown keys are errors. Every error has the form FILE:LINE:COL: message, and names the key of its line
+//     and what to write. It never quotes the value of a string, which may be a ticket.
+//   - A single string can replace a list, and an empty string is an empty list. A size or a duration may be a bare
+//     number. docs/formd.toml promises both.
+//   - The file may have any encoding that package textfile reads.
 //
 // Not guaranteed: that a value is in range. The caller checks that.
 package settings
 
 import (
-	"bytes"
 	"encoding"
 	"errors"
 	"fmt"
 	"maps"
 	"reflect"
+	"regexp"
 	"slices"
 	"strconv"
 	"strings"
@@ -36,204 +35,125 @@ func Decode(file string, b []byte, into any) error {
 	if err != nil {
 		return fmt.Errorf("%s:%w", file, err)
 	}
-	f := &reader{file: file, fields: fieldsOf(reflect.TypeOf(into).Elem())}
-	doc, err := f.normalizeValues([]byte(text))
+	types := typesByKey(into)
+	text = expandShortForms(text, types)
+	err = toml.NewDecoder(strings.NewReader(text)).DisallowUnknownFields().Decode(into)
+	if unknown, ok := errors.AsType[*toml.StrictMissingError](err); ok {
+		return describeUnknownKeys(file, unknown, types)
+	}
+	if bad, ok := errors.AsType[*toml.DecodeError](err); ok {
+		line, col := bad.Position()
+		return fmt.Errorf("%s:%d:%d: %s", file, line, col, describeMistake(text, bad, types))
+	}
 	if err != nil {
-		return err
+		return fmt.Errorf("%s: %w", file, err)
 	}
-	dec := toml.NewDecoder(bytes.NewReader(doc))
-	dec.DisallowUnknownFields()
-	return f.describeError(dec.Decode(into))
+	return nil
 }
 
-// reader holds the state of one Decode call.
-type reader struct {
-	file   string
-	fields map[string]field // by key
-	blanks int              // non-breaking spaces replaced so far
-}
-
-// field describes a struct field. Messages never show a value tagged settings:"secret".
-type field struct {
-	typ    reflect.Type // if embedded, its MethodByName would make the linker keep every exported method
-	secret bool
-}
-
-// displayValue shortens or hides a value for a message.
-func (f field) displayValue(s string) string {
-	if f.secret {
-		return "…"
-	}
-	if r := []rune(s); len(r) > 60 {
-		s = string(r[:60]) + "…"
-	}
-	return strings.ReplaceAll(s, "\n", " ")
-}
-
-func fieldsOf(t reflect.Type) map[string]field {
-	out := map[string]field{}
-	for i := range t.NumField() {
-		tag := t.Field(i).Tag
-		if key, _, _ := strings.Cut(tag.Get("toml"), ","); key != "" && key != "-" {
-			out[key] = field{t.Field(i).Type, tag.Get("settings") == "secret"}
+func typesByKey(into any) map[string]reflect.Type {
+	types := map[string]reflect.Type{}
+	for field := range reflect.TypeOf(into).Elem().Fields() {
+		if key, _, _ := strings.Cut(field.Tag.Get("toml"), ","); key != "" && key != "-" {
+			types[key] = field.Type
 		}
 	}
-	return out
+	return types
 }
 
-// errorAt returns an error with the position of the byte offset off in doc.
-func (f *reader) errorAt(doc []byte, off int, format string, args ...any) error {
-	line, col := textfile.Position(string(doc), off)
-	return fmt.Errorf("%s:%d:%d: %s", f.file, line, col, fmt.Sprintf(format, args...))
+// expandShortForms gives a single string the brackets of a list, and a bare number with a unit its quotes. The decoder
+// would store that number without calling UnmarshalText, and so take seconds for nanoseconds. Its hook UnmarshalTOML
+// does not fit, because it takes label.disk = "ssd" for label = "ssd".
+func expandShortForms(text string, types map[string]reflect.Type) string {
+	var out strings.Builder
+	var p unstable.Parser
+	done := 0
+	for p.Reset([]byte(text)); p.NextExpression() && p.Expression().Kind == unstable.KeyValue; {
+		key, value := p.Expression().Key(), p.Expression().Value()
+		key.Next()
+		want, isKnown := types[strings.ToLower(string(key.Node().Data))]
+		isList := isKnown && want.Kind() == reflect.Slice && value.Kind == unstable.String
+		isScalar := value.Kind == unstable.Integer || value.Kind == unstable.Float || value.Kind == unstable.Bool
+		var expanded string
+		switch {
+		case isList && strings.TrimSpace(string(value.Data)) == "":
+			expanded = "[]"
+		case isList:
+			expanded = "[" + string(p.Raw(value.Raw)) + "]"
+		case isKnown && isScalar && hasOwnSyntax(want):
+			expanded = strconv.Quote(string(value.Data))
+		default:
+			continue
+		}
+		out.WriteString(text[done:value.Raw.Offset] + expanded)
+		done = int(value.Raw.Offset + value.Raw.Length)
+	}
+	return out.String() + text[done:]
 }
 
-// An edit replaces the bytes of doc from start to end.
-type edit struct {
-	start, end int
-	text       string
-}
-
-// normalizeValues rewrites the accepted other spellings as the TOML that the decoder expects. The
-// error lists all invalid values, or the first syntax error.
-func (f *reader) normalizeValues(doc []byte) ([]byte, error) {
-	p := &unstable.Parser{}
-	p.Reset(doc)
-	var edits []edit
+func describeUnknownKeys(file string, unknown *toml.StrictMissingError, types map[string]reflect.Type) error {
 	var errs []error
-	top := true
-	for p.NextExpression() {
-		e := p.Expression()
-		if e.Kind != unstable.KeyValue {
-			top = false // a table, which the decoder reports as unknown
-			continue
+	for _, bad := range unknown.Errors {
+		line, col := bad.Position()
+		key := strings.Join(bad.Key(), ".")
+		text := fmt.Sprintf("%s:%d:%d: unknown key %q", file, line, col, key)
+		if near := spell.Nearest(strings.ReplaceAll(key, "_", "-"), slices.Sorted(maps.Keys(types))); near != "" {
+			text += fmt.Sprintf("; did you mean %q?", near)
 		}
-		if !top {
-			continue
-		}
-		key, from := "", 0
-		parts := 0
-		for it := e.Key(); it.Next(); parts++ {
-			key, from = string(it.Node().Data), int(it.Node().Raw.Offset+it.Node().Raw.Length)
-		}
-		want, known := f.fields[strings.ToLower(key)] // the decoder ignores case too
-		if !known || parts > 1 {
-			continue
-		}
-		to := int(e.Raw.Offset + e.Raw.Length)
-		from += bytes.IndexByte(doc[from:to], '=') + 1
-		from += len(doc[from:to]) - len(bytes.TrimLeft(doc[from:to], " \t"))
-		text, err := normalizeValue(want, e.Value(), string(doc[from:to]))
-		if err != nil {
-			errs = append(errs, f.errorAt(doc, from, "%s: %v", key, err))
-		} else if text != "" {
-			edits = append(edits, edit{from, to, text})
-		}
+		errs = append(errs, errors.New(text))
 	}
-	if err := p.Error(); err != nil {
-		return f.recoverFromSyntaxError(doc, err)
-	}
-	if len(errs) > 0 {
-		return nil, errors.Join(errs...)
-	}
-	for _, e := range slices.Backward(edits) {
-		doc = slices.Concat(doc[:e.start], []byte(e.text), doc[e.end:])
-	}
-	return doc, nil
+	return errors.Join(errs...)
 }
 
-var textType = reflect.TypeFor[encoding.TextUnmarshaler]()
+// startOfLine matches every line. It captures the key, which the decoder does not report with an error of syntax, and
+// the quote that opens the value.
+var startOfLine = regexp.MustCompile(`^[^\w"']*([\w-]*)[ \t=]*(["']?)`)
 
-// normalizeValue returns v as TOML of the wanted type, or "" if raw needs no change.
-func normalizeValue(want field, v *unstable.Node, raw string) (string, error) {
-	text := strings.TrimSpace(string(v.Data))
-	isText := v.Kind == unstable.String
+// describeMistake rewords an error of the decoder, whose own text names Go's types.
+func describeMistake(text string, bad *toml.DecodeError, types map[string]reflect.Type) string {
+	cause := strings.TrimPrefix(bad.Error(), "toml: ")
+	line, _ := bad.Position()
+	start := startOfLine.FindStringSubmatch(strings.Split(text, "\n")[line-1])
+	key, isQuoted, isSyntax := start[1], start[2] != "", len(bad.Key()) == 0
+	if !isSyntax {
+		key = bad.Key()[0]
+	}
+	want, isKnown := types[strings.ToLower(key)] // the decoder ignores case too
+	if !isKnown {
+		return "invalid TOML: " + cause
+	}
+	kind, example := describeType(want)
 	switch {
-	case reflect.PointerTo(want.typ).Implements(textType):
-		if v.Kind == unstable.Array || v.Kind == unstable.InlineTable {
-			return "", errors.New("expected one value, not a list")
-		}
-		if !isText { // the decoder would store a bare number without calling UnmarshalText
-			return strconv.Quote(text), nil
-		}
-	case want.typ.Kind() == reflect.Slice:
-		switch {
-		case isText && text == "":
-			return "[]", nil
-		case isText:
-			return "[" + raw + "]", nil
-		case v.Kind != unstable.Array:
-			return "", fmt.Errorf("expected a list of strings: [%s]", strconv.Quote(want.displayValue(raw)))
-		}
-		for it := v.Children(); it.Next(); {
-			if e := it.Node(); e.Kind != unstable.String && e.Kind != unstable.Comment {
-				return "", fmt.Errorf("expected a list of strings, each in double quotes; %s is not a string", want.displayValue(string(e.Data)))
-			}
-		}
-	case want.typ.Kind() == reflect.Bool:
-		b, ok := parseBool(text)
-		switch {
-		case v.Kind == unstable.Bool:
-		case ok && (isText || v.Kind == unstable.Integer):
-			return strconv.FormatBool(b), nil
-		default:
-			return "", fmt.Errorf("expected true or false, not %s", want.displayValue(raw))
-		}
-	case want.typ.Kind() == reflect.Int:
-		n, err := strconv.ParseFloat(text, 64)
-		switch {
-		case v.Kind == unstable.Integer:
-		case (isText || v.Kind == unstable.Float) && err == nil && n == float64(int64(n)):
-			return strconv.FormatInt(int64(n), 10), nil
-		default:
-			return "", fmt.Errorf("expected a whole number, not %s", want.displayValue(raw))
-		}
-	case want.typ.Kind() == reflect.String && !isText:
-		if v.Kind == unstable.Array || v.Kind == unstable.InlineTable {
-			return "", errors.New("expected one string, not a list")
-		}
-		return "", fmt.Errorf("expected a string in double quotes: %q", want.displayValue(raw))
+	case isSyntax: // a pasted line may look right, and have typographic quotes or non-breaking spaces
+		return fmt.Sprintf("invalid TOML: type the line again, as in %s = %s", key, example)
+	case isRepeated(text, bad):
+		return cause + "; remove one of its lines"
+	case isQuoted && hasOwnSyntax(want):
+		return key + ": " + cause
 	}
-	return "", nil
+	return fmt.Sprintf("%s: expected %s, as in %[1]s = %[3]s", key, kind, example)
 }
 
-func parseBool(s string) (v, ok bool) {
-	switch strings.ToLower(s) {
-	case "true", "yes", "on", "1":
-		return true, true
-	case "false", "no", "off", "0":
-		return false, true
-	}
-	return false, false
+// isRepeated reports whether an error with a key also arises without a struct, and so is not about a value's type.
+func isRepeated(text string, bad *toml.DecodeError) bool {
+	plain, ok := errors.AsType[*toml.DecodeError](toml.Unmarshal([]byte(text), new(map[string]any)))
+	return ok && plain.Error() == bad.Error()
 }
 
-// describeError adds the position and a readable message to an error of the decoder.
-func (f *reader) describeError(err error) error {
-	var strict *toml.StrictMissingError
-	var bad *toml.DecodeError
+func hasOwnSyntax(t reflect.Type) bool {
+	return reflect.PointerTo(t).Implements(reflect.TypeFor[encoding.TextUnmarshaler]())
+}
+
+func describeType(t reflect.Type) (kind, example string) {
 	switch {
-	case err == nil:
-		return nil
-	case errors.As(err, &strict):
-		var errs []error
-		for i := range strict.Errors {
-			row, col := strict.Errors[i].Position()
-			key := strings.Join(strict.Errors[i].Key(), ".")
-			line := fmt.Sprintf("%s:%d:%d: unknown key %q", f.file, row, col, key)
-			if near := spell.Nearest(strings.ReplaceAll(key, "_", "-"), slices.Sorted(maps.Keys(f.fields))); near != "" {
-				line += fmt.Sprintf("; did you mean %q?", near)
-			}
-			errs = append(errs, errors.New(line))
-		}
-		return errors.Join(errs...)
-	case errors.As(err, &bad):
-		row, col := bad.Position()
-		msg := strings.TrimPrefix(bad.Error(), "toml: ")
-		if key := strings.Join(bad.Key(), "."); key != "" && !strings.Contains(msg, key) {
-			msg = key + ": " + msg
-		}
-		return fmt.Errorf("%s:%d:%d: %s", f.file, row, col, msg)
+	case t.Kind() == reflect.Slice:
+		return "a list of strings", `["…", "…"]`
+	case t.Kind() == reflect.Bool:
+		return "true or false", "true"
+	case t.Kind() == reflect.Int && !hasOwnSyntax(t):
+		return "a whole number", "4"
 	}
-	return fmt.Errorf("%s: %w", f.file, err)
+	return "one string", `"…"`
 }
 
 // KeyLines returns the line number of each top-level key in a file that Decode has accepted.
