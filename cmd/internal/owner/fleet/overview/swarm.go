@@ -39,19 +39,18 @@ type Caller struct {
 
 // Node is one node of a Swarm. Its counts include the apps of all owners.
 type Node struct {
-	Key      stmt.Key `json:"key"`
-	Name     string   `json:"name"` // as form shows it: never empty, and unique
-	Region   string   `json:"region"`
-	Live     string   `json:"live"` // alive, suspect, dead or unknown
-	Draining bool     `json:"draining"`
-	CPUs     int      `json:"cpus"`
-	Memory   uint64   `json:"memory_bytes"`
-	Disk     uint64   `json:"disk_bytes"`
-	// FreeMemory and FreeDisk are null if the answering node is too old to know them.
-	FreeMemory *uint64 `json:"free_memory_bytes"`
-	FreeDisk   *uint64 `json:"free_disk_bytes"`
-	Replicas   int     `json:"replicas"`
-	Copies     int     `json:"copies"`
+	Key        stmt.Key `json:"key"`
+	Name       string   `json:"name"` // as form shows it: never empty, and unique
+	Region     string   `json:"region"`
+	Live       string   `json:"live"` // alive, suspect, dead or unknown
+	Draining   bool     `json:"draining"`
+	CPUs       int      `json:"cpus"`
+	Memory     uint64   `json:"memory_bytes"`
+	Disk       uint64   `json:"disk_bytes"`
+	FreeMemory uint64   `json:"free_memory_bytes"`
+	FreeDisk   uint64   `json:"free_disk_bytes"`
+	Replicas   int      `json:"replicas"`
+	Copies     int      `json:"copies"`
 }
 
 // App is one line of form ls. Compose services that share a VM have the same ID, and different names.
@@ -95,7 +94,8 @@ func compactNodes(nodes []api.Node, names crdt.NodeNames) []Node {
 	for _, n := range nodes {
 		out = append(out, Node{
 			Key: n.Key, Name: names.Show(n.Key), Region: n.Region, Live: n.Live, Draining: n.Draining, CPUs: n.CPUs,
-			Memory: n.Memory, Disk: n.Disk, FreeMemory: n.FreeMemory, FreeDisk: n.FreeDisk, Replicas: n.Instances, Copies: n.Copies,
+			Memory: n.Memory, Disk: n.Disk, FreeMemory: *cmp.Or(n.FreeMemory, &n.Memory), FreeDisk: *cmp.Or(n.FreeDisk, &n.Disk),
+			Replicas: n.Instances, Copies: n.Copies,
 		})
 	}
 	slices.SortFunc(out, func(a, b Node) int { return cmp.Or(strings.Compare(a.Name, b.Name), a.Key.Compare(b.Key)) })

@@ -1122,8 +1122,8 @@ declare namespace Go.overview {
     cpus: number;
     memory_bytes: number;
     disk_bytes: number;
-    free_memory_bytes: number | null;
-    free_disk_bytes: number | null;
+    free_memory_bytes: number;
+    free_disk_bytes: number;
     replicas: number;
     copies: number;
   }

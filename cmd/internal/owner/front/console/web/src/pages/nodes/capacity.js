@@ -8,18 +8,16 @@ export function Figure({ title, value, about }) {
   return html`<div><dt>${title}</dt><dd>${value} <small>${about}</small></dd></div>`;
 }
 
-/** @param {{ label: string, free: number | null, total: number }} props an older node reports only the total */
+/** @param {{ label: string, free: number, total: number }} props */
 export function Room({ label, free, total }) {
-  if (free === null) return html`<small>${bytes(total)} in all</small>`;
   const used = Math.max(0, total - free);
   return html`<${Meter} label=${label} used=${used} total=${total} text="${bytes(used)} of ${bytes(total)}" />`;
 }
 
 /** @param {{ node: Go.overview.Node }} props */
 export function Capacity({ node }) {
-  /** @type {(title: string, free: number | null, total: number) => unknown} */
-  const room = (title, free, total) =>
-    html`<${Figure} title=${title} value=${free === null ? "–" : bytes(free)} about="of ${bytes(total)}" />`;
+  /** @type {(title: string, free: number, total: number) => unknown} */
+  const room = (title, free, total) => html`<${Figure} title=${title} value=${bytes(free)} about="of ${bytes(total)}" />`;
   return html`
     <dl class="figures">
       <${Figure} title="Replicas" value=${node.replicas} about="and ${count(node.copies, "copy", "copies")}" />

@@ -20,7 +20,7 @@ function Totals({ nodes }) {
   const alive = nodes.filter((n) => n.live === "alive");
   const sum = (/** @type {(n: Node) => number} */ of) => alive.reduce((total, n) => total + of(n), 0);
   const [memory, disk] = [sum((n) => n.memory_bytes), sum((n) => n.disk_bytes)];
-  const [freeMemory, freeDisk] = [sum((n) => n.free_memory_bytes ?? 0), sum((n) => n.free_disk_bytes ?? 0)];
+  const [freeMemory, freeDisk] = [sum((n) => n.free_memory_bytes), sum((n) => n.free_disk_bytes)];
   return html`
     <dl class="figures">
       <${Figure} title="Nodes alive" value=${digits(alive.length)} about="of ${digits(nodes.length)}" />

@@ -88,7 +88,7 @@ function Figures({ swarm: { apps, nodes } }) {
   const instances = distinctInstances(started);
   const tile = (/** @type {string} */ title, /** @type {number} */ well, /** @type {number} */ all) =>
     html`<div><dt>${title}</dt><dd class=${well < all ? "warn toned" : ""}>${digits(well)} <small>of ${digits(all)}</small></dd></div>`;
-  const free = alive.some((n) => n.free_memory_bytes === null) ? "–" : bytes(sum(alive, (n) => n.free_memory_bytes ?? 0));
+  const free = bytes(sum(alive, (n) => n.free_memory_bytes));
   return html`
     <dl class="figures">
       ${tile("Apps running", started.filter((app) => app.status === "SUCCESS").length, started.length)}

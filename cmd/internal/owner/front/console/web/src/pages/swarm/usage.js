@@ -29,7 +29,7 @@ function describeProblems(problems) {
   const silent = problems.length - one.length - older.length;
   return [
     ...one.map((p) => `These figures cover only ${nodeName(p.node ?? "")}, because the console has no key to ask the other nodes.`),
-    older.length > 0 && `These figures lack ${count(older.length, "node")} with an older formd, which measures no usage.`,
+    older.length > 0 && `These figures lack ${count(older.length, "node")} whose formd is too old for this form.`,
     silent > 0 && `These figures lack ${count(silent, "node")}, which did not answer.`,
   ].filter(Boolean);
 }
