@@ -34,7 +34,7 @@ that limit. Before a tool discards data, the client asks you. See docs/how-to/co
 }
 
 func (a *app) runMCP(cmd *cobra.Command, dir string) error {
-	agent, err := loadAgent(a.kitDir())
+	agent, err := loadAIAgent(a.kitDir())
 	switch {
 	case err != nil:
 		return err
@@ -60,7 +60,7 @@ func (a *app) runMCP(cmd *cobra.Command, dir string) error {
 	return mcpserver.New(cfg).Run(cmd.Context(), transport)
 }
 
-func (a *app) mcpConfig(agent *agentKit, dir string) (cfg mcpserver.Config, err error) {
+func (a *app) mcpConfig(agent *aiAgentKit, dir string) (cfg mcpserver.Config, err error) {
 	own := a.kitDir()
 	if own.Config, err = filepath.Abs(own.Config); err != nil {
 		return cfg, err
@@ -68,14 +68,14 @@ func (a *app) mcpConfig(agent *agentKit, dir string) (cfg mcpserver.Config, err 
 	cfg = mcpserver.Config{
 		Rights: client.RightsOf(agent.May), Backups: filepath.Join(own.Data, "backups"), WriteFile: writeAtomically,
 		Version: cmp.Or(version, "devel"), Logger: a.logger(),
-		Agent: mcpserver.Agent{Name: filepath.Base(own.Config), Sandbox: agent.Sandbox, Kit: own.Config},
+		AIAgent: mcpserver.AIAgent{Name: filepath.Base(own.Config), Sandbox: agent.Sandbox, Kit: own.Config},
 	}
 	usual := kit.DefaultDir("", os.Getenv)
 	if agent.Sandbox {
 		cfg.Rights = client.OwnersRights
 	}
 	if agent.MadeBy != usual.Config {
-		cfg.Agent.PersonsKit = agent.MadeBy
+		cfg.AIAgent.PersonsKit = agent.MadeBy
 	}
 	for _, path := range []string{own.Config, agent.MadeBy, usual.Config, usual.Data, usual.Cache, os.Getenv("FORM_KEY_FILE"), os.Getenv("FORM_PASSWORD_FILE")} {
 		if path == "" {

@@ -116,7 +116,7 @@ func (a *app) runMCPInit(ctx context.Context, o mcpInitOptions) error {
 	if err != nil {
 		return err
 	}
-	if inAgent, err := loadAgent(a.kitDir()); err != nil || inAgent != nil || a.getenv("FORM_OWNER") != "" {
+	if inAIAgent, err := loadAIAgent(a.kitDir()); err != nil || inAIAgent != nil || a.getenv("FORM_OWNER") != "" {
 		return cmp.Or[error](err, usererr.Errorf(api.ExitNotAllowed, "only an owner's own key gives an agent access").Hint("use your own kit, and unset FORM_OWNER"))
 	}
 	if _, err := a.openKey(); err != nil {
@@ -126,7 +126,7 @@ func (a *app) runMCPInit(ctx context.Context, o mcpInitOptions) error {
 	if err != nil {
 		return err
 	}
-	dir, agent, config, err := a.prepareAgentKit(ctx, c, o)
+	dir, agent, config, err := a.prepareAIAgentKit(ctx, c, o)
 	if err != nil {
 		return err
 	}
@@ -136,7 +136,7 @@ func (a *app) runMCPInit(ctx context.Context, o mcpInitOptions) error {
 			granted, err = admitSandbox(ctx, c, agent.Key, o)
 		}
 	} else {
-		agent.May, err = addAgentDevice(ctx, c, crdt.Device{Key: agent.Key, Name: o.name, May: may}, dir)
+		agent.May, err = addAIAgentDevice(ctx, c, crdt.Device{Key: agent.Key, Name: o.name, May: may}, dir)
 		granted = "it may: " + strings.Join(agent.May.Words(), ", ")
 	}
 	if err != nil {
@@ -161,9 +161,9 @@ func (a *app) runMCPInit(ctx context.Context, o mcpInitOptions) error {
 	return a.printMCPConfig(dir, o)
 }
 
-// prepareAgentKit creates the agent's key unless it exists, and returns the other files of its kit.
-func (a *app) prepareAgentKit(ctx context.Context, c *client.Client, o mcpInitOptions) (dir kit.Dir, agent *agentKit, config kit.Config, err error) {
-	agent = &agentKit{Sandbox: o.sandbox, Dir: o.dir}
+// prepareAIAgentKit creates the AI agent's key unless it exists, and returns the other files of its kit.
+func (a *app) prepareAIAgentKit(ctx context.Context, c *client.Client, o mcpInitOptions) (dir kit.Dir, agent *aiAgentKit, config kit.Config, err error) {
+	agent = &aiAgentKit{Sandbox: o.sandbox, Dir: o.dir}
 	if agent.MadeBy, err = filepath.Abs(a.kitDir().Config); err != nil {
 		return dir, nil, config, err
 	}
@@ -171,7 +171,7 @@ func (a *app) prepareAgentKit(ctx context.Context, c *client.Client, o mcpInitOp
 	if agent.Person, err = c.Owner(); err != nil {
 		return dir, nil, config, err
 	}
-	// This ticket has no invite, so the agent cannot join again as a node or with another key.
+	// This ticket has no invite, so the AI agent cannot join again as a node or with another key.
 	ticket, err := admin.AddressTicket(ctx, c)
 	if err != nil {
 		return dir, nil, config, err
@@ -179,22 +179,22 @@ func (a *app) prepareAgentKit(ctx context.Context, c *client.Client, o mcpInitOp
 	if agent.Peers = ticket.Bootstrap; len(agent.Peers) == 0 {
 		return dir, nil, config, usererr.Errorf(api.ExitUnreachable, "no node has an address at which the agent could connect").Hint("to look for the cause: {form doctor}")
 	}
-	if config, err = loadEarlierAgentKit(dir, agent, ticket); err != nil {
+	if config, err = loadEarlierAIAgentKit(dir, agent, ticket); err != nil {
 		return dir, nil, config, err
 	}
 	own, err := a.loadKit()
 	if err != nil {
 		return dir, nil, config, err
 	}
-	agent.Key, err = ensureAgentKey(dir)
+	agent.Key, err = ensureAIAgentKey(dir)
 	config.Owner, config.Ticket, config.BasePublishers = agent.Key.String(), ticket.String(), own.BasePublishers
 	return dir, agent, config, err
 }
 
-// loadEarlierAgentKit returns the configuration in dir, if any. It refuses a kit that has another purpose, and
+// loadEarlierAIAgentKit returns the configuration in dir, if any. It refuses a kit that has another purpose, and
 // gives agent the earlier folder unless it has one.
-func loadEarlierAgentKit(dir kit.Dir, agent *agentKit, ticket stmt.Ticket) (kit.Config, error) {
-	earlier, err := loadAgent(dir)
+func loadEarlierAIAgentKit(dir kit.Dir, agent *aiAgentKit, ticket stmt.Ticket) (kit.Config, error) {
+	earlier, err := loadAIAgent(dir)
 	if err != nil {
 		return kit.Config{}, err
 	}
@@ -223,8 +223,8 @@ func loadEarlierAgentKit(dir kit.Dir, agent *agentKit, ticket stmt.Ticket) (kit.
 	return config, nil
 }
 
-// ensureAgentKey never replaces a key. The key has no password, because nobody could type one.
-func ensureAgentKey(dir kit.Dir) (stmt.Key, error) {
+// ensureAIAgentKey never replaces a key. The key has no password, because nobody could type one.
+func ensureAIAgentKey(dir kit.Dir) (stmt.Key, error) {
 	key, err := keystore.Load(dir.Key(), func() ([]byte, error) {
 		return nil, usererr.Errorf(api.ExitUsage, "%s has a password, which form mcp cannot ask for", dir.Key()).Hint("choose another name with --name")
 	})
@@ -242,8 +242,8 @@ func ensureAgentKey(dir kit.Dir) (stmt.Key, error) {
 	return stmt.KeyOf(key), kit.WriteSSHKey(dir.SSHKey(), key)
 }
 
-// addAgentDevice lists the agent's key among the owner's devices, and returns its scopes.
-func addAgentDevice(ctx context.Context, c *client.Client, d crdt.Device, dir kit.Dir) (crdt.Scopes, error) {
+// addAIAgentDevice lists the AI agent's key among the owner's devices, and returns its scopes.
+func addAIAgentDevice(ctx context.Context, c *client.Client, d crdt.Device, dir kit.Dir) (crdt.Scopes, error) {
 	au, err := c.LoadAuthor(ctx)
 	if err != nil {
 		return "", err
@@ -251,7 +251,7 @@ func addAgentDevice(ctx context.Context, c *client.Client, d crdt.Device, dir ki
 	devices := au.Devices()
 	if at := slices.IndexFunc(devices, func(o crdt.Device) bool { return o.Key == d.Key }); at >= 0 {
 		d.May = cmp.Or(d.May, devices[at].May)
-	} else if earlier, err := loadAgent(dir); err != nil {
+	} else if earlier, err := loadAIAgent(dir); err != nil {
 		return "", err
 	} else if earlier != nil && earlier.Key == d.Key {
 		return "", usererr.Errorf(api.ExitNotAllowed, "the key in %s was revoked, which is for ever", dir.Config).
@@ -261,7 +261,7 @@ func addAgentDevice(ctx context.Context, c *client.Client, d crdt.Device, dir ki
 	return d.May, admin.SetDevice(ctx, c, d)
 }
 
-// admitSandbox admits the agent's key as an owner, or changes its limits. It describes the limits.
+// admitSandbox admits the AI agent's key as an owner, or changes its limits. It describes the limits.
 func admitSandbox(ctx context.Context, c *client.Client, key stmt.Key, o mcpInitOptions) (string, error) {
 	self, err := c.API().Node(ctx)
 	if err != nil {

@@ -25,8 +25,8 @@ import (
 	"github.com/formthefog/formation/store"
 )
 
-// agentKit is the file that makes a kit an agent's.
-type agentKit struct {
+// aiAgentKit is the file that makes a kit an AI agent's.
+type aiAgentKit struct {
 	Key     stmt.Key    `json:"key"`
 	Person  stmt.Key    `json:"person"`  // the owner who has made the kit; a limited key acts for this owner
 	MadeBy  string      `json:"made_by"` // the folder of that owner's kit
@@ -36,46 +36,46 @@ type agentKit struct {
 	Dir     string      `json:"dir,omitempty"` // the last --dir
 }
 
-func agentFile(d kit.Dir) string { return filepath.Join(d.Config, "agent.json") }
+func aiAgentFile(d kit.Dir) string { return filepath.Join(d.Config, "agent.json") }
 
-// loadAgent returns nil if d is not an agent's kit.
-func loadAgent(d kit.Dir) (*agentKit, error) {
-	text, err := readSmallFile(agentFile(d))
+// loadAIAgent returns nil if d is not an AI agent's kit.
+func loadAIAgent(d kit.Dir) (*aiAgentKit, error) {
+	text, err := readSmallFile(aiAgentFile(d))
 	if errors.Is(err, fs.ErrNotExist) || errors.Is(err, syscall.ENOTDIR) {
 		return nil, nil
 	} else if err != nil {
 		return nil, err
 	}
-	var agent agentKit
+	var agent aiAgentKit
 	if err = json.Unmarshal(text, &agent); err == nil && (agent.Key.IsZero() || agent.Person.IsZero() || len(agent.Peers) == 0) {
 		err = errors.New("it lacks a key or the addresses of nodes")
 	}
 	if err != nil {
-		return nil, usererr.Errorf(api.ExitUsage, "%s is damaged: %w", agentFile(d), err).Hint("delete that file, and repeat {form mcp init}")
+		return nil, usererr.Errorf(api.ExitUsage, "%s is damaged: %w", aiAgentFile(d), err).Hint("delete that file, and repeat {form mcp init}")
 	}
 	return &agent, nil
 }
 
-func (agent *agentKit) save(d kit.Dir) error {
+func (agent *aiAgentKit) save(d kit.Dir) error {
 	text, err := json.MarshalIndent(agent, "", "  ")
 	if err != nil {
-		return fmt.Errorf("encode %s: %w", agentFile(d), err)
+		return fmt.Errorf("encode %s: %w", aiAgentFile(d), err)
 	}
-	return kit.WriteFile(agentFile(d), append(text, '\n'))
+	return kit.WriteFile(aiAgentFile(d), append(text, '\n'))
 }
 
-// personsVariables would give an agent's kit the person's key, or a node's socket.
+// personsVariables would give an AI agent's kit the person's key, or a node's socket.
 var personsVariables = []string{"FORM_API", "FORM_PEER", "FORM_TICKET", "FORM_OWNER", "FORM_KEY_FILE", "FORM_PASSWORD", "FORM_PASSWORD_FILE", "PASSWORD"}
 
-// withAgentKit returns getenv, changed for an agent's kit. Every command with such a kit connects as a peer
+// withAIAgentKit returns getenv, changed for an AI agent's kit. Every command with such a kit connects as a peer
 // with the kit's key, and has its own packs and cache, whatever environment it inherits.
-func (a *app) withAgentKit(getenv func(string) string) func(string) string {
+func (a *app) withAIAgentKit(getenv func(string) string) func(string) string {
 	return func(name string) string {
 		if name != "XDG_DATA_HOME" && name != "XDG_CACHE_HOME" && !slices.Contains(personsVariables, name) {
 			return getenv(name)
 		}
 		dir := kit.DefaultDir(cmp.Or(a.flags.config, getenv("FORM_CONFIG")), getenv)
-		agent, err := loadAgent(dir)
+		agent, err := loadAIAgent(dir)
 		switch {
 		case agent == nil || err != nil: // form mcp reports the error, and does not start
 			return getenv(name)
@@ -92,14 +92,14 @@ func (a *app) withAgentKit(getenv func(string) string) func(string) string {
 	}
 }
 
-// folderIn returns what an agent's kit uses as its XDG folder, within form's data or cache folder.
-func (agent *agentKit) folderIn(parent string) string {
+// folderIn returns what an AI agent's kit uses as its XDG folder, within form's data or cache folder.
+func (agent *aiAgentKit) folderIn(parent string) string {
 	return filepath.Join(parent, "agents", agent.Key.String())
 }
 
-// copyBases gives an agent the person's bases, so that both build the same files from one source. The agent
+// copyBases gives an AI agent the person's bases, so that both build the same files from one source. The AI agent
 // has a store of its own, because it could ship and read any pack in the person's.
-func (a *app) copyBases(ctx context.Context, agent *agentKit) error {
+func (a *app) copyBases(ctx context.Context, agent *aiAgentKit) error {
 	dir := kit.Dir{Data: filepath.Join(agent.folderIn(a.kitDir().Data), "form")}
 	agents := &client.Store{Dir: dir.Store(), Logger: a.logger()}
 	return a.withStore(ctx, func(from *store.Store) error {
@@ -120,7 +120,7 @@ func (a *app) copyBases(ctx context.Context, agent *agentKit) error {
 
 func copyBase(ctx context.Context, from, to *store.Store, n store.Name) error {
 	if whole, err := from.Complete(ctx, n.CID); err != nil || !whole {
-		return err // the agent fetches it, as the person would
+		return err // the AI agent fetches it, as the person would
 	}
 	whole, err := to.Complete(ctx, n.CID)
 	if err == nil && !whole {

@@ -37,18 +37,18 @@ func newNetAgentStatusCommand(a *app) *cobra.Command {
 	return &cobra.Command{
 		Use: "status", Short: "show the agent and its peers", Args: noArgs(),
 		RunE: func(cmd *cobra.Command, _ []string) error {
-			return a.withAgent(cmd.Context(), func(p meshagent.Location) error {
+			return a.withMeshAgent(cmd.Context(), func(p meshagent.Location) error {
 				s, err := meshagent.StatusOf(cmd.Context(), p.Socket())
 				if err != nil {
 					return err
 				}
-				return a.p.PrintResult(s, func(w io.Writer) { writeAgentStatus(w, s) })
+				return a.p.PrintResult(s, func(w io.Writer) { writeMeshAgentStatus(w, s) })
 			})
 		},
 	}
 }
 
-func writeAgentStatus(w io.Writer, s meshagent.Status) {
+func writeMeshAgentStatus(w io.Writer, s meshagent.Status) {
 	cli.Pairs(w, [2]string{"process", strconv.Itoa(s.PID)}, [2]string{"since", phrase.Time(&s.Since)}, [2]string{"device", s.Device.String()},
 		[2]string{"mesh key", s.MeshKey}, [2]string{"address", s.Address}, [2]string{"connections", strconv.Itoa(s.Connections)})
 	if s.Error != "" {
@@ -67,7 +67,7 @@ func newNetAgentStopCommand(a *app) *cobra.Command {
 	return &cobra.Command{
 		Use: "stop", Short: "stop the agent and close its connections", Args: noArgs(),
 		RunE: func(cmd *cobra.Command, _ []string) error {
-			return a.withAgent(cmd.Context(), func(p meshagent.Location) error {
+			return a.withMeshAgent(cmd.Context(), func(p meshagent.Location) error {
 				if err := meshagent.Stop(cmd.Context(), p.Socket()); err != nil {
 					return err
 				}
@@ -77,11 +77,11 @@ func newNetAgentStopCommand(a *app) *cobra.Command {
 	}
 }
 
-// withAgent calls f with the running mesh agent of this machine's device. It never starts one.
-func (a *app) withAgent(ctx context.Context, f func(meshagent.Location) error) error {
+// withMeshAgent calls f with the running mesh agent of this machine's device. It never starts one.
+func (a *app) withMeshAgent(ctx context.Context, f func(meshagent.Location) error) error {
 	none := usererr.Errorf(api.ExitNotFound, "no agent is running on this machine").Hint("{form ssh}, {form proxy} and {form forward} start one when they need it")
 	if a.keyNeedsPrompt() { // asking a node for the network could need the password
-		if p, found := a.findOnlyAgent(ctx); found {
+		if p, found := a.findOnlyMeshAgent(ctx); found {
 			return f(p)
 		}
 	}
@@ -99,18 +99,18 @@ func (a *app) withAgent(ctx context.Context, f func(meshagent.Location) error) e
 		}
 		return f(p)
 	})
-	// The agent's location depends on the network ID, which only a node can report.
+	// The mesh agent's location depends on the network ID, which only a node can report.
 	if u := (*swarm.UnreachableError)(nil); errors.As(err, &u) {
-		if p, found := a.findOnlyAgent(ctx); found {
+		if p, found := a.findOnlyMeshAgent(ctx); found {
 			return f(p)
 		}
 	}
 	return err
 }
 
-// findOnlyAgent finds the agent of this machine's device without asking a node. It finds none if the
-// device has agents for several networks.
-func (a *app) findOnlyAgent(ctx context.Context) (p meshagent.Location, found bool) {
+// findOnlyMeshAgent finds the mesh agent of this machine's device without asking a node. It finds none if the
+// device has mesh agents for several networks.
+func (a *app) findOnlyMeshAgent(ctx context.Context) (p meshagent.Location, found bool) {
 	device, err := a.deviceKey()
 	if err != nil {
 		return p, false
@@ -152,7 +152,7 @@ func newNetAgentRunCommand(a *app) *cobra.Command {
 		Use: "run", Short: "run the mesh agent", Hidden: true, Args: noArgs(),
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			reported := false
-			err := a.runAgent(cmd.Context(), func() error { reported = true; return meshagent.ReportReady(a.stdout, nil) })
+			err := a.runMeshAgent(cmd.Context(), func() error { reported = true; return meshagent.ReportReady(a.stdout, nil) })
 			if !reported {
 				err = errors.Join(err, meshagent.ReportReady(a.stdout, err))
 			}
@@ -161,14 +161,14 @@ func newNetAgentRunCommand(a *app) *cobra.Command {
 	}
 }
 
-// runAgent reads an agentLaunch from standard input, and runs the agent until it is idle.
-func (a *app) runAgent(ctx context.Context, ready func() error) error {
-	var l agentLaunch
+// runMeshAgent reads a meshAgentLaunch from standard input, and runs the mesh agent until it is idle.
+func (a *app) runMeshAgent(ctx context.Context, ready func() error) error {
+	var l meshAgentLaunch
 	if err := meshagent.ReadLaunch(a.stdin, &l); err != nil {
 		return err
 	}
 	log := slog.New(slog.NewTextHandler(a.stderr, nil))
-	cfg, device, err := l.agentConfig(log)
+	cfg, device, err := l.meshAgentConfig(log)
 	if err != nil {
 		return err
 	}
@@ -187,20 +187,20 @@ func (a *app) runAgent(ctx context.Context, ready func() error) error {
 	if err := ready(); err != nil {
 		log.Warn("cannot report readiness to the parent process", "err", err)
 	}
-	err = meshagent.Serve(ctx, m, socket, a.agentIdleTimeout())
+	err = meshagent.Serve(ctx, m, socket, a.meshAgentIdleTimeout())
 	log.Info("agent stopped", "err", err)
 	return errors.Join(err, device.Close())
 }
 
-func (a *app) agentIdleTimeout() time.Duration {
+func (a *app) meshAgentIdleTimeout() time.Duration {
 	if d, err := time.ParseDuration(a.getenv("FORM_AGENT_IDLE")); err == nil && d > 0 {
 		return d
 	}
 	return meshagent.IdleTimeout
 }
 
-// deviceConfig returns the agent's configuration without its Swarm, and the settings for connections.
-func (l agentLaunch) deviceConfig(log *slog.Logger) (cfg meshagent.Config, conn swarm.Config, err error) {
+// deviceConfig returns the mesh agent's configuration without its Swarm, and the settings for connections.
+func (l meshAgentLaunch) deviceConfig(log *slog.Logger) (cfg meshagent.Config, conn swarm.Config, err error) {
 	if len(l.Seed) != ed25519.SeedSize {
 		return cfg, conn, usererr.Errorf(api.ExitUsage, "only form itself can start an agent")
 	}
@@ -216,7 +216,7 @@ func (l agentLaunch) deviceConfig(log *slog.Logger) (cfg meshagent.Config, conn 
 	return cfg, swarm.Config{Key: func() (ed25519.PrivateKey, error) { return key, nil }, Owner: l.Owner, Logger: log}, err
 }
 
-func (l agentLaunch) agentConfig(log *slog.Logger) (cfg meshagent.Config, way *swarm.Device, err error) {
+func (l meshAgentLaunch) meshAgentConfig(log *slog.Logger) (cfg meshagent.Config, way *swarm.Device, err error) {
 	cfg, c, err := l.deviceConfig(log)
 	if err != nil {
 		return cfg, nil, err
@@ -236,4 +236,4 @@ func (l agentLaunch) agentConfig(log *slog.Logger) (cfg meshagent.Config, way *s
 	return cfg, device, nil
 }
 
-func (l agentLaunch) route() swarm.Route { return swarm.Route{Socket: l.Socket, Peers: l.Peers} }
+func (l meshAgentLaunch) route() swarm.Route { return swarm.Route{Socket: l.Socket, Peers: l.Peers} }

@@ -191,7 +191,7 @@ func (j machineJoin) refuseOtherKit(dir string) error {
 		Hint("to replace it, first run: {form net leave --interface %s}", j.Interface)
 }
 
-func (a *app) startDetached(ctx context.Context, j meshjoin.Join, old machineJoin, l agentLaunch) error {
+func (a *app) startDetached(ctx context.Context, j meshjoin.Join, old machineJoin, l meshAgentLaunch) error {
 	argv, err := a.selfCommand(append([]string{"net", "joined"}, j.Flags()...)...)
 	if err != nil {
 		return err
@@ -209,7 +209,7 @@ func newNetJoinedCommand(a *app) *cobra.Command {
 	c := &cobra.Command{
 		Use: "joined", Short: "run the background process of form net join --detach", Hidden: true, Args: noArgs(),
 		RunE: func(cmd *cobra.Command, _ []string) error {
-			var l agentLaunch
+			var l meshAgentLaunch
 			if err := meshagent.ReadLaunch(a.stdin, &l); err != nil {
 				return err
 			}
@@ -229,14 +229,14 @@ func newNetJoinedCommand(a *app) *cobra.Command {
 }
 
 // describe adds the device's identity to j.
-func (l agentLaunch) describe(j meshjoin.Join) (meshjoin.Join, error) {
+func (l meshAgentLaunch) describe(j meshjoin.Join) (meshjoin.Join, error) {
 	cfg, _, err := l.deviceConfig(nil)
 	j.Network, j.Zone, j.Owner, j.Device = cfg.Network, l.Full().Zone, l.Owner, cfg.Device
 	return j, err
 }
 
 // runInterface runs a device's interface until ctx ends or form net leave stops it. nodesFile may be "".
-func (a *app) runInterface(ctx context.Context, l agentLaunch, cfg meshjoin.Config, nodesFile string) (err error) {
+func (a *app) runInterface(ctx context.Context, l meshAgentLaunch, cfg meshjoin.Config, nodesFile string) (err error) {
 	if cfg.Join, err = l.describe(cfg.Join); err != nil {
 		return err
 	}
@@ -246,8 +246,8 @@ func (a *app) runInterface(ctx context.Context, l agentLaunch, cfg meshjoin.Conf
 	}
 	nodes := entrynodes.New(entrynodes.Config{Network: cfg.Network, Socket: l.Socket, Peers: l.Peers, Conn: conn, File: nodesFile})
 	defer closeKeepingError(nodes, &err)
-	cfg.Agent = device
-	cfg.Agent.Swarm = nodes
+	cfg.MeshAgent = device
+	cfg.MeshAgent.Swarm = nodes
 	return meshjoin.Run(ctx, cfg)
 }
 

@@ -26,7 +26,7 @@ import (
 // joinLaunch returns the configuration for the interface, and if wanted the addresses of more nodes.
 // The interface has its own device, because the mesh agent uses the other one. Registering the
 // device needs the owner's key; after that, root connects with the device's key.
-func (a *app) joinLaunch(ctx context.Context, withNodes bool) (l agentLaunch, nodes []string, err error) {
+func (a *app) joinLaunch(ctx context.Context, withNodes bool) (l meshAgentLaunch, nodes []string, err error) {
 	if a.getenv("SUDO_USER") != "" && a.hasNoKitOrKey() {
 		return l, nil, usererr.Errorf(api.ExitNotFound, "root has no kit in %s", a.kitDir().Config).Hint("run the command without sudo; it asks for root when it needs it")
 	}
@@ -39,7 +39,7 @@ func (a *app) joinLaunch(ctx context.Context, withNodes bool) (l agentLaunch, no
 		if err != nil {
 			return err
 		}
-		l = newAgentLaunch(swarm.Route{Socket: w.Socket, Peers: w.Peers}, d) // a device needs no ticket
+		l = newMeshAgentLaunch(swarm.Route{Socket: w.Socket, Peers: w.Peers}, d) // a device needs no ticket
 		if withNodes {
 			nodes, err = swarm.ListEntries(ctx, c.API(), d.owner, w.Peers)
 		}
@@ -156,7 +156,7 @@ func chownLikeDir(file, dir string) error {
 // runAsRoot runs form with args through sudo, if mayAsk is set and sudo can ask for a password.
 // Otherwise its error names the command. Root gets the owner and the route of l, which may be nil,
 // because sudo drops the environment.
-func (a *app) runAsRoot(ctx context.Context, l *agentLaunch, mayAsk bool, args []string) error {
+func (a *app) runAsRoot(ctx context.Context, l *meshAgentLaunch, mayAsk bool, args []string) error {
 	argv, err := a.selfCommand()
 	if err != nil {
 		return err

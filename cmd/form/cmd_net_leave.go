@@ -191,7 +191,7 @@ func (a *app) leaveWithoutStatus(ctx context.Context) error {
 		if err != nil {
 			return err
 		}
-		return a.runAsRoot(ctx, new(newAgentLaunch(w, d)), false, []string{"net", "leave"})
+		return a.runAsRoot(ctx, new(newMeshAgentLaunch(w, d)), false, []string{"net", "leave"})
 	}
 	stopped, err := meshjoin.Stop(ctx, meshjoin.Join{Network: d.network, Owner: d.owner, Device: stmt.KeyOf(d.key)})
 	if err == nil && !stopped {

@@ -27,7 +27,7 @@ import (
 
 // installService makes j permanent, in place of old. A service that works and is unchanged keeps
 // running, with its connections.
-func (a *app) installService(ctx context.Context, j meshjoin.Join, old machineJoin, l agentLaunch, nodes []string) error {
+func (a *app) installService(ctx context.Context, j meshjoin.Join, old machineJoin, l meshAgentLaunch, nodes []string) error {
 	source, err := os.Executable()
 	if err != nil {
 		return fmt.Errorf("find this program: %w", err)
@@ -99,7 +99,7 @@ func newNetServiceCommand(a *app) *cobra.Command {
 			if err != nil {
 				return err
 			}
-			var l agentLaunch
+			var l meshAgentLaunch
 			if err := meshagent.ReadLaunch(bytes.NewReader(secret), &l); err != nil || onlyCheck {
 				return err
 			}

@@ -52,7 +52,7 @@ func runUntilInterrupted(ctx context.Context, args []string, stdin io.Reader, st
 		p: cli.NewPrinter(stdout, stderr), stdin: stdin, stdout: stdout, stderr: stderr,
 		getenv: os.Getenv, args: args,
 	}
-	a.getenv = a.withAgentKit(a.getenv)
+	a.getenv = a.withAIAgentKit(a.getenv)
 	root := newRootCommand(a)
 	root.SetArgs(respellBackup(args))
 	root.SetIn(stdin)

@@ -197,9 +197,9 @@ func (a *app) registerDevice(ctx context.Context, c *client.Client, d ownDevice,
 	return err
 }
 
-// agentLaunch is the configuration of a mesh agent. It contains secrets, so the agent reads it from
+// meshAgentLaunch is the configuration of a mesh agent. It contains secrets, so the mesh agent reads it from
 // standard input.
-type agentLaunch struct {
+type meshAgentLaunch struct {
 	Socket  string   `json:"socket,omitempty"`
 	Peers   []string `json:"peers,omitempty"`
 	Ticket  string   `json:"ticket,omitempty"`
@@ -209,8 +209,8 @@ type agentLaunch struct {
 	Seed  []byte   `json:"seed"` // of the device's key
 }
 
-func newAgentLaunch(w swarm.Route, d ownDevice) agentLaunch {
-	l := agentLaunch{Socket: w.Socket, Peers: w.Peers, Network: d.network.String(), Settings: d.Settings, Owner: d.owner, Seed: d.key.Seed()}
+func newMeshAgentLaunch(w swarm.Route, d ownDevice) meshAgentLaunch {
+	l := meshAgentLaunch{Socket: w.Socket, Peers: w.Peers, Network: d.network.String(), Settings: d.Settings, Owner: d.owner, Seed: d.key.Seed()}
 	if w.Ticket != nil {
 		l.Ticket = w.Ticket.String()
 	}
@@ -228,8 +228,8 @@ func (a *app) selfCommand(args ...string) ([]string, error) {
 	return append([]string{self, "--config", config}, args...), err
 }
 
-// ensureAgent starts the device's mesh agent if necessary, and returns its location.
-func (a *app) ensureAgent(ctx context.Context, d ownDevice) (meshagent.Location, error) {
+// ensureMeshAgent starts the device's mesh agent if necessary, and returns its location.
+func (a *app) ensureMeshAgent(ctx context.Context, d ownDevice) (meshagent.Location, error) {
 	place, err := meshagent.DefaultLocation(d.identity(), a.getenv)
 	if err != nil {
 		return place, err
@@ -243,7 +243,7 @@ func (a *app) ensureAgent(ctx context.Context, d ownDevice) (meshagent.Location,
 		if err != nil {
 			return err
 		}
-		return meshagent.Start(ctx, argv, newAgentLaunch(w, d), filepath.Join(a.kitDir().Cache, "agent.log"))
+		return meshagent.Start(ctx, argv, newMeshAgentLaunch(w, d), filepath.Join(a.kitDir().Cache, "agent.log"))
 	})
 }
 
@@ -251,7 +251,7 @@ func (a *app) ensureAgent(ctx context.Context, d ownDevice) (meshagent.Location,
 // registers the device again.
 func (a *app) meshPath(ctx context.Context, c *client.Client, d ownDevice, t meshagent.Target, hasty bool) (*meshagent.Path, error) {
 	reach := func() (*meshagent.Path, error) {
-		place, err := a.ensureAgent(ctx, d)
+		place, err := a.ensureMeshAgent(ctx, d)
 		if err != nil {
 			return nil, err
 		}

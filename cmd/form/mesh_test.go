@@ -135,7 +135,7 @@ func (g *meshGuest) serve(t *testing.T, port uint16, word string) {
 	t.Cleanup(func() { l.Close(); <-ended })
 }
 
-// runtimeDir gives this test's agents a folder, and stops them when the test ends.
+// runtimeDir gives this test's mesh agents a folder, and stops them when the test ends.
 func (h *home) runtimeDir() {
 	h.t.Helper()
 	h.t.Setenv("XDG_RUNTIME_DIR", filepath.Join(h.dir, "run"))
@@ -151,7 +151,7 @@ func (h *home) runtimeDir() {
 }
 
 // form reaches a guest over the mesh without root or formd: by name, mesh name, ID, replica and
-// address. The agent starts automatically, and only once.
+// address. The mesh agent starts automatically, and only once.
 func TestProxyOverTheMesh(t *testing.T) {
 	h := newHome(t)
 	id := h.addInstance(appspec.Spec{Name: "hello", Replicas: 1})
@@ -258,7 +258,7 @@ func TestAutoFallsBackFromMeshToStream(t *testing.T) {
 	}
 }
 
-// The agent remembers a silent guest and tells the next form at once. --via mesh ignores that.
+// The mesh agent remembers a silent guest and tells the next form at once. --via mesh ignores that.
 func TestSilentGuest(t *testing.T) {
 	h := newHome(t)
 	id := h.addInstance(appspec.Spec{Name: "hello", Replicas: 1})
@@ -327,7 +327,7 @@ func TestDeviceKeyCannotRegisterItself(t *testing.T) {
 	if code, out, talk := as(); code != 0 || out != "by the mesh\n" {
 		t.Errorf("listed: exit %d, %q: %s", code, out, talk)
 	}
-	if code, _, talk := h.form("net", "agent", "stop"); code != 0 { // the device's own agent
+	if code, _, talk := h.form("net", "agent", "stop"); code != 0 { // the device's own mesh agent
 		t.Error(talk)
 	}
 }

@@ -39,7 +39,7 @@ type Config struct {
 	File    string       // keeps the addresses over a restart; may be ""
 }
 
-// Swarm is an [meshagent.Swarm] that follows the nodes.
+// Swarm is a [meshagent.Swarm] that follows the nodes.
 type Swarm struct {
 	*swarm.Device
 	cfg Config

@@ -277,7 +277,7 @@ func TestPeersHaveTheirSSHHostKeys(t *testing.T) {
 	}
 }
 
-// Concurrent clients reach a guest through the agent's socket, WireGuard, the carrier and a host.
+// Concurrent clients reach a guest through the mesh agent's socket, WireGuard, the carrier and a host.
 func TestReachAndDial(t *testing.T) {
 	w := newWorld(t)
 	host := w.machine("one", 0)
@@ -361,7 +361,7 @@ func echo(ctx context.Context, socket string, to Target, port uint16, text, word
 	return nil
 }
 
-// An agent exits when it is idle, and at once on a stop request.
+// A mesh agent exits when it is idle, and at once on a stop request.
 func TestAgentEnds(t *testing.T) {
 	w := newWorld(t)
 	s := &swarm{w: w}
@@ -418,7 +418,7 @@ func TestWrongRequests(t *testing.T) {
 	}
 }
 
-// A device has one agent. A new agent replaces a dead one's socket.
+// A device has one mesh agent. A new mesh agent replaces a dead one's socket.
 func TestPlace(t *testing.T) {
 	w := newWorld(t)
 	dir := shortDir(t)
@@ -442,7 +442,7 @@ func TestPlace(t *testing.T) {
 	if err := l.Close(); err != nil {
 		t.Fatal(err)
 	}
-	if err := os.WriteFile(p.Socket(), nil, 0o600); err != nil { // a dead agent's
+	if err := os.WriteFile(p.Socket(), nil, 0o600); err != nil { // a dead mesh agent's
 		t.Fatal(err)
 	}
 	if l, err = p.Listen(); err != nil {
@@ -463,7 +463,7 @@ func TestPlace(t *testing.T) {
 	}
 }
 
-// Of many clients that find no agent, one starts it and all use it.
+// Of many clients that find no mesh agent, one starts it and all use it.
 func TestEnsureStartsOnlyOneAgent(t *testing.T) {
 	w := newWorld(t)
 	p := w.place()

@@ -11,10 +11,10 @@ import (
 // maxReply limits a reply, in bytes. It has room for a status with reach.MaxPeers peers.
 const maxReply = 1 << 20
 
-// Path is a replica that the agent has reached. The caller must call Dial once, or else Close.
+// Path is a replica that the mesh agent has reached. The caller must call Dial once, or else Close.
 type Path struct{ conn net.Conn }
 
-// Reach asks the agent at socket for a replica, and returns when the replica answers over the mesh.
+// Reach asks the mesh agent at socket for a replica, and returns when the replica answers over the mesh.
 // If hasty is true and the replica recently did not answer, Reach returns ErrSilent at once.
 func Reach(ctx context.Context, socket string, t Target, hasty bool) (*Path, error) {
 	c, err := callAgent(ctx, socket, request{Version: Version, Op: opReach, Target: t, Hasty: hasty}, &reply{})
@@ -36,7 +36,7 @@ func (p *Path) Dial(ctx context.Context, port uint16) (net.Conn, error) {
 	return p.conn, nil
 }
 
-// StatusOf returns the status of the agent at socket.
+// StatusOf returns the status of the mesh agent at socket.
 func StatusOf(ctx context.Context, socket string) (Status, error) {
 	var r reply
 	c, err := callAgent(ctx, socket, request{Version: Version, Op: opStatus}, &r)
@@ -49,7 +49,7 @@ func StatusOf(ctx context.Context, socket string) (Status, error) {
 	return *r.Status, c.Close()
 }
 
-// Stop stops an agent of any version, with all its connections. It returns when the agent has
+// Stop stops a mesh agent of any version, with all its connections. It returns when the mesh agent has
 // closed the control connection.
 func Stop(ctx context.Context, socket string) error {
 	c, err := callAgent(ctx, socket, request{Version: Version, Op: opStop}, &reply{})

@@ -1,9 +1,9 @@
 // Package meshagent puts an owner's device on the mesh, with user-space WireGuard that needs no
 // privileges. Two processes with the same WireGuard key would disconnect each other, so one
-// process, the agent, serves all of a user's form commands. A command starts the agent and requests
-// connections over a unix socket. The agent exits when it has been idle for a while.
+// process, the mesh agent, serves all of a user's form commands. A command starts the mesh agent and requests
+// connections over a unix socket. The mesh agent exits when it has been idle for a while.
 //
-// Guarantees: only the signed statements of the owner and the nodes can add a peer. The agent
+// Guarantees: only the signed statements of the owner and the nodes can add a peer. The mesh agent
 // verifies them itself, and trusts nothing else in a node's answer. It has the device's key and
 // never the owner's. Only its user can access its socket.
 //

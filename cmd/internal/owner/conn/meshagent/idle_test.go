@@ -7,7 +7,7 @@ import (
 	"time"
 )
 
-// An agent exits when it is idle, even after it has been used.
+// A mesh agent exits when it is idle, even after it has been used.
 func TestIdleAgentEnds(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		ctx, stop := context.WithCancel(t.Context())

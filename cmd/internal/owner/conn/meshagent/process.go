@@ -23,13 +23,13 @@ import (
 // maxSocketPath limits a socket's path, in bytes. Some systems allow 104 with the final zero.
 const maxSocketPath = 103
 
-// Location is the location of a device's agent: its files in a folder that only the user can access.
+// Location is the location of a device's mesh agent: its files in a folder that only the user can access.
 type Location struct {
 	dir  string
 	name string
 }
 
-// DefaultLocation returns the location of a device's agent, under $XDG_RUNTIME_DIR or else the temporary
+// DefaultLocation returns the location of a device's mesh agent, under $XDG_RUNTIME_DIR or else the temporary
 // folder. It creates the folder, and rejects one that other users can access.
 func DefaultLocation(id Identity, getenv func(string) string) (Location, error) {
 	p := Location{name: id.fileStem()}
@@ -49,8 +49,8 @@ func PrivateDir(getenv func(string) string) (string, error) {
 	return p.dir, err
 }
 
-// FindRunning returns the locations of a device's running agents, one for each network, in the folder
-// of [DefaultLocation]. It omits agents of other protocol versions.
+// FindRunning returns the locations of a device's running mesh agents, one for each network, in the folder
+// of [DefaultLocation]. It omits mesh agents of other protocol versions.
 func FindRunning(ctx context.Context, device stmt.Key, getenv func(string) string) ([]Location, error) {
 	p, err := DefaultLocation(Identity{Device: device}, getenv)
 	if err != nil {
@@ -73,7 +73,7 @@ func FindRunning(ctx context.Context, device stmt.Key, getenv func(string) strin
 	return found, nil
 }
 
-// LocationIn returns the location of a device's agent in dir.
+// LocationIn returns the location of a device's mesh agent in dir.
 func LocationIn(dir string, id Identity) (Location, error) {
 	p := Location{dir: dir, name: id.fileStem()}
 	return p, p.ensurePrivateDir()
@@ -101,14 +101,14 @@ func (p Location) ensurePrivateDir() error {
 	return nil
 }
 
-// Socket returns the path of the agent's socket.
+// Socket returns the path of the mesh agent's socket.
 func (p Location) Socket() string { return p.File("sock") }
 
-// File returns the path of the agent's file with the extension end.
+// File returns the path of the mesh agent's file with the extension end.
 func (p Location) File(end string) string { return filepath.Join(p.dir, p.name+"."+end) }
 
 // Listen locks the location for this process and opens the socket. The error wraps ErrAlreadyRunning if
-// another process is the device's agent.
+// another process is the device's mesh agent.
 func (p Location) Listen() (net.Listener, error) {
 	lock, err := os.OpenFile(p.File("lock"), os.O_CREATE|os.O_RDWR, 0o600)
 	if err != nil {
@@ -117,7 +117,7 @@ func (p Location) Listen() (net.Listener, error) {
 	if err := syscall.Flock(int(lock.Fd()), syscall.LOCK_EX|syscall.LOCK_NB); err != nil {
 		return nil, errors.Join(fmt.Errorf("%w: %w", ErrAlreadyRunning, err), lock.Close())
 	}
-	// With the lock held, an existing socket belongs to a dead agent.
+	// With the lock held, an existing socket belongs to a dead mesh agent.
 	if err := os.Remove(p.Socket()); err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return nil, errors.Join(fmt.Errorf("agent: %w", err), lock.Close())
 	}
@@ -131,7 +131,7 @@ func (p Location) Listen() (net.Listener, error) {
 	return lockedListener{l, lock}, nil
 }
 
-// WaitForExit waits until no process is the device's agent.
+// WaitForExit waits until no process is the device's mesh agent.
 func (p Location) WaitForExit(ctx context.Context) error {
 	unlock, err := p.Lock(ctx, "lock")
 	if err != nil {
@@ -141,7 +141,7 @@ func (p Location) WaitForExit(ctx context.Context) error {
 	return nil
 }
 
-// Lock creates the agent's file with the extension end, and waits for an exclusive lock on it.
+// Lock creates the mesh agent's file with the extension end, and waits for an exclusive lock on it.
 func (p Location) Lock(ctx context.Context, end string) (unlock func(), err error) {
 	f, err := os.OpenFile(p.File(end), os.O_CREATE|os.O_RDWR, 0o600)
 	if err != nil {
@@ -161,10 +161,10 @@ func (p Location) Lock(ctx context.Context, end string) (unlock func(), err erro
 	}
 }
 
-// ErrAlreadyRunning means that another process is the device's agent.
+// ErrAlreadyRunning means that another process is the device's mesh agent.
 var ErrAlreadyRunning = errors.New("agent: another agent is already running")
 
-// lockedListener releases the agent's lock when it is closed.
+// lockedListener releases the mesh agent's lock when it is closed.
 type lockedListener struct {
 	net.Listener
 	lock *os.File
@@ -172,13 +172,13 @@ type lockedListener struct {
 
 func (l lockedListener) Close() error { return errors.Join(l.Listener.Close(), l.lock.Close()) }
 
-// EnsureRunning returns nil once an agent of this version answers. It stops an agent of another version,
+// EnsureRunning returns nil once a mesh agent of this version answers. It stops a mesh agent of another version,
 // and calls start if needed. Of several concurrent callers, only one calls start.
 func (p Location) EnsureRunning(ctx context.Context, start func(context.Context) error) error {
 	if _, err := StatusOf(ctx, p.Socket()); err == nil {
 		return nil
 	}
-	unlock, err := p.Lock(ctx, "start") // only one process starts an agent
+	unlock, err := p.Lock(ctx, "start") // only one process starts a mesh agent
 	if err != nil {
 		return err
 	}
@@ -197,11 +197,11 @@ func (p Location) EnsureRunning(ctx context.Context, start func(context.Context)
 	return start(ctx)
 }
 
-// maxLaunch limits an agent's launch parameters, in bytes.
+// maxLaunch limits a mesh agent's launch parameters, in bytes.
 const maxLaunch = 256 << 10
 
-// Start runs argv as an agent, detached from this process and its terminal. The agent reads launch
-// as JSON on stdin, and logs to logFile. Start returns when the agent has called [ReportReady].
+// Start runs argv as a mesh agent, detached from this process and its terminal. The mesh agent reads launch
+// as JSON on stdin, and logs to logFile. Start returns when the mesh agent has called [ReportReady].
 func Start(ctx context.Context, argv []string, launch any, logFile string) error {
 	b, err := json.Marshal(launch)
 	if err != nil {
@@ -236,7 +236,7 @@ func Start(ctx context.Context, argv []string, launch any, logFile string) error
 	go func() { _ = cmd.Wait() }() // reap the child while this process lives
 	_, err = tell.Write(b)
 	if errors.Is(err, syscall.EPIPE) {
-		err = nil // the agent has exited; its output gives the reason
+		err = nil // the mesh agent has exited; its output gives the reason
 	}
 	if err = errors.Join(err, tell.Close()); err != nil {
 		return fmt.Errorf("agent: start: %w", err)

@@ -11,14 +11,14 @@ import (
 	"github.com/formthefog/formation/crdt/stmt"
 )
 
-// Version is the version of the protocol on the agent's socket. A form that finds another version
-// stops that agent and starts its own.
+// Version is the version of the protocol on the mesh agent's socket. A form that finds another version
+// stops that mesh agent and starts its own.
 const Version = 1
 
 // maxLine limits a line on the socket, in bytes.
 const maxLine = 16 << 10
 
-// The socket carries JSON lines: the client sends a request, and the agent sends one reply. After
+// The socket carries JSON lines: the client sends a request, and the mesh agent sends one reply. After
 // "reach" the client may send "dial" on the same connection. After the reply to "dial", the
 // connection carries the raw bytes to and from the guest.
 const (
@@ -52,13 +52,13 @@ var errorKinds = []struct {
 	err  error
 }{{"version", ErrVersion}, {"unlisted", ErrUnlisted}, {"no-peer", ErrNoPeer}, {"refused", ErrRefused}, {"silent", ErrSilent}}
 
-// ErrVersion means that the agent uses another protocol version.
+// ErrVersion means that the mesh agent uses another protocol version.
 var ErrVersion = errors.New("the mesh agent runs another version of form")
 
 // ErrRefused means that the guest was reached and nothing listens on the port.
 var ErrRefused = errors.New("connection refused")
 
-// Status is the state of an agent.
+// Status is the state of a mesh agent.
 type Status struct {
 	PID         int          `json:"pid"`
 	Since       time.Time    `json:"since"`

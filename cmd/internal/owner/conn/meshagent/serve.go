@@ -21,7 +21,7 @@ import (
 )
 
 const (
-	// IdleTimeout is how long an agent runs without a connection.
+	// IdleTimeout is how long a mesh agent runs without a connection.
 	IdleTimeout = 10 * time.Minute
 	// requestTimeout limits the wait for a client's request, and dialTimeout the wait for a guest.
 	requestTimeout = 10 * time.Second

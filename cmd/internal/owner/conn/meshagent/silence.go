@@ -13,7 +13,7 @@ import (
 	"github.com/formthefog/formation/wg"
 )
 
-// ErrSilent means that the replica recently did not answer on the mesh. The agent keeps trying it.
+// ErrSilent means that the replica recently did not answer on the mesh. The mesh agent keeps trying it.
 var ErrSilent = errors.New("it has not answered on the mesh recently")
 
 const (

@@ -53,7 +53,7 @@ func TestSilence(t *testing.T) {
 	}
 }
 
-// A hasty client does not wait twice for a silent peer. The agent retries in the background, and
+// A hasty client does not wait twice for a silent peer. The mesh agent retries in the background, and
 // reports the peer as reachable once it answers.
 func TestSilentPeerIsNotWaitedFor(t *testing.T) {
 	w := newWorld(t)
@@ -89,7 +89,7 @@ func TestSilentPeerIsNotWaitedFor(t *testing.T) {
 	s.mu.Lock()
 	s.machines[peer.ID(pub("one").PeerID())] = host
 	s.mu.Unlock()
-	// No client asks now, so only the agent's own retries can restore the peer.
+	// No client asks now, so only the mesh agent's own retries can restore the peer.
 	for err = asks(true); errors.Is(err, ErrSilent) && ctx.Err() == nil; err = asks(true) {
 		select {
 		case <-ctx.Done():

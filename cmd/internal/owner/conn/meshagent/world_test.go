@@ -291,7 +291,7 @@ func (w *world) mesh(s Swarm) *Mesh {
 	return m
 }
 
-// agent starts the laptop's agent. It returns the socket and a channel for the agent's result.
+// agent starts the laptop's mesh agent. It returns the socket and a channel for the mesh agent's result.
 func (w *world) agent(s Swarm, idle time.Duration) (socket string, ended <-chan error) {
 	w.t.Helper()
 	p := w.place()

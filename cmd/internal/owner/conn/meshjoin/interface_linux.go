@@ -66,19 +66,19 @@ func Run(ctx context.Context, cfg Config) error {
 		return errors.Join(err, socket.Close())
 	}
 	defer unlock()
-	n := &meshInterface{Config: cfg, log: cfg.Agent.Log}
+	n := &meshInterface{Config: cfg, log: cfg.MeshAgent.Log}
 	if err := errors.Join(service.Undo(ctx), Clean()); err != nil {
 		n.log.Warn("cannot remove the names of an earlier interface", "err", err)
 	}
-	cfg.Agent.TUN = cfg.openTUN
-	if n.mesh, err = meshagent.New(cfg.Agent); err != nil {
+	cfg.MeshAgent.TUN = cfg.openTUN
+	if n.mesh, err = meshagent.New(cfg.MeshAgent); err != nil {
 		return errors.Join(err, socket.Close())
 	}
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	g, ctx := errgroup.WithContext(ctx)
 	g.Go(func() error {
-		defer cancel() // Stop has ended the agent
+		defer cancel() // Stop has ended the mesh agent
 		return meshagent.Serve(ctx, n.mesh, socket, 0)
 	})
 	g.Go(func() (err error) {

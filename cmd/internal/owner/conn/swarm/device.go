@@ -25,7 +25,7 @@ const protoMesh = "wg/1"
 // maxFailures is the number of consecutive failed requests after which a [Device] reconnects.
 const maxFailures = 3
 
-// Device is an [meshagent.Swarm] that connects to the nodes, and reconnects after failures.
+// Device is a [meshagent.Swarm] that connects to the nodes, and reconnects after failures.
 type Device struct {
 	owner stmt.Key
 	dial  func(context.Context) (*Conn, error)

@@ -21,8 +21,8 @@ import (
 
 const (
 	defaultTimeout = 5 * time.Minute
-	// agentVersion tells the SDK which features of E2B's guest program it may use.
-	agentVersion = "0.6.2"
+	// envdVersion tells the SDK which features of E2B's guest program it may use.
+	envdVersion = "0.6.2"
 	// replicateKey in a sandbox's metadata asks for copies, for which the protocol has no option.
 	replicateKey = "formation.replicate"
 	allTraffic   = "0.0.0.0/0"
@@ -184,7 +184,7 @@ func (s *Server) describe(b sandbox.Sandbox) object {
 		"startedAt": b.Started, "endAt": cmp.Or(b.End(), b.Started.Add(fence.MaxLifetime*time.Second)).UTC(),
 		"cpuCount": b.VCPU, "memoryMB": b.MemoryBytes >> 20, "diskSizeMB": b.DiskBytes >> 20,
 		"allowInternetAccess": b.Reach() != fence.None, "network": network, "lifecycle": object{"onTimeout": onTimeout, "autoResume": b.AutoResume},
-		"envdVersion": agentVersion, "envdAccessToken": s.makeToken(agentToken, b.ID), "trafficAccessToken": s.makeToken(trafficToken, b.ID),
+		"envdVersion": envdVersion, "envdAccessToken": s.makeToken(envdToken, b.ID), "trafficAccessToken": s.makeToken(trafficToken, b.ID),
 		"domain": fmt.Sprintf("%s.localhost:%d", s.makeToken(hostToken, b.ID), s.cfg.Listener.Addr().(*net.TCPAddr).Port),
 	}
 }

@@ -40,7 +40,7 @@ func (r *request) admitBySignature(c *client.Client) error {
 	}
 	all, err := sandbox.List(r.ctx, c)
 	for _, b := range all {
-		sum := sha256.Sum256([]byte(strings.Join([]string{q.Get("path"), operation, q.Get("username"), r.server.makeToken(agentToken, b.ID)}, ":") + suffix))
+		sum := sha256.Sum256([]byte(strings.Join([]string{q.Get("path"), operation, q.Get("username"), r.server.makeToken(envdToken, b.ID)}, ":") + suffix))
 		if hmac.Equal([]byte(q.Get("signature")), []byte("v1_"+base64.RawStdEncoding.EncodeToString(sum[:]))) {
 			r.id = b.ID
 			return nil

@@ -40,7 +40,7 @@ import (
 const (
 	redialWait = 30 * time.Second
 	maxRequest = 8 << 20 // bytes of JSON
-	agentPort  = "49983" // the SDK names this port in its calls for commands and files
+	envdPort   = "49983" // the SDK names this port in its calls for commands and files
 )
 
 // Config configures a Server.
@@ -91,7 +91,7 @@ func New(cfg Config) *Server {
 	for pattern, h := range controlRoutes {
 		s.routes.Handle(pattern, s.chain((*request).admitByKey, h))
 	}
-	for pattern, h := range agentRoutes {
+	for pattern, h := range envdRoutes {
 		s.routes.Handle(pattern, s.chain((*request).admitByToken, h))
 	}
 	s.routes.Handle("/", s.chain(func(r *request) error {
@@ -135,14 +135,14 @@ func (s *Server) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 		h = s.chain(func(*request) error {
 			return sandboxwire.Denied.Errorf("form sandbox serve answers no web page, and only at a loopback address; use the E2B_API_URL that it has printed")
 		}, nil)
-	} else if port := r.Header.Get("E2b-Sandbox-Port"); port != "" && port != agentPort {
+	} else if port := r.Header.Get("E2b-Sandbox-Port"); port != "" && port != envdPort {
 		h = s.portHandler(r.Header.Get("E2b-Sandbox-Id"), port, false)
 	}
 	h.ServeHTTP(w, r)
 }
 
 // The tokens of a sandbox: for commands and files, and for its ports in a host name or a header.
-const agentToken, hostToken, trafficToken = "agent", "host", "traffic"
+const envdToken, hostToken, trafficToken = "agent", "host", "traffic"
 
 func (s *Server) makeToken(purpose, id string) string {
 	mac := hmac.New(sha256.New, []byte(s.cfg.Key))
@@ -219,7 +219,7 @@ var errNoToken = sandboxwire.Unauthenticated.Errorf("the sandbox's token or sign
 func (r *request) admitByToken() error {
 	if r.id, r.toGuest = r.Header.Get("E2b-Sandbox-Id"), true; r.URL.Path == "/files" && r.URL.Query().Has("signature") {
 		return r.server.cfg.Swarm.Use(r.ctx, r.admitBySignature)
-	} else if !r.server.hasToken(r.Header.Get("X-Access-Token"), agentToken, r.id) {
+	} else if !r.server.hasToken(r.Header.Get("X-Access-Token"), envdToken, r.id) {
 		return errNoToken
 	}
 	return nil
@@ -251,7 +251,7 @@ func (s *Server) portHandler(id, portText string, hasHostToken bool) http.Handle
 	hasHeader := false
 	return s.chain(func(r *request) error {
 		r.id, r.toGuest = id, true
-		hasHeader = s.hasToken(r.Header.Get("E2b-Traffic-Access-Token"), trafficToken, id) || s.hasToken(r.Header.Get("X-Access-Token"), agentToken, id)
+		hasHeader = s.hasToken(r.Header.Get("E2b-Traffic-Access-Token"), trafficToken, id) || s.hasToken(r.Header.Get("X-Access-Token"), envdToken, id)
 		if !hasHeader && !hasHostToken && !hmac.Equal([]byte(r.Header.Get("X-Api-Key")), []byte(s.cfg.Key)) || id == "" {
 			return errNoToken
 		} else if err != nil {
@@ -269,7 +269,7 @@ func (s *Server) portHandler(id, portText string, hasHostToken bool) http.Handle
 				Rewrite: func(p *httputil.ProxyRequest) {
 					p.Out.URL.Scheme, p.Out.URL.Host = "http", "sandbox"
 					maps.DeleteFunc(p.Out.Header, func(_ string, values []string) bool {
-						return slices.Contains([]string{s.cfg.Key, s.makeToken(agentToken, id), s.makeToken(trafficToken, id)}, strings.Join(values, ""))
+						return slices.Contains([]string{s.cfg.Key, s.makeToken(envdToken, id), s.makeToken(trafficToken, id)}, strings.Join(values, ""))
 					})
 				},
 				Transport: &http.Transport{

@@ -66,7 +66,7 @@ func TestRequestsAreRefusedByName(t *testing.T) {
 		{"POST /v2/sandboxes", key, `{"templateID":"` + clienttest.SomePack + `"}`, 404, clienttest.SomePack},
 		{"GET /v2/sandboxes", key, "", 200, "[]"},
 		{"GET /v2/sandboxes", "", "", 401, "E2B_API_KEY"},
-		{"GET /v2/sandboxes", "X-Api-Key=" + s.makeToken(agentToken, app), "", 401, "E2B_API_KEY"},
+		{"GET /v2/sandboxes", "X-Api-Key=" + s.makeToken(envdToken, app), "", 401, "E2B_API_KEY"},
 		{"GET /v2/sandboxes", key + "Host=rebound.test", "", 403, "loopback"},
 		{"GET /v2/sandboxes", key + "Origin=http://localhost", "", 403, "web page"},
 		{"GET /v2/sandboxes?colour=red", key, "", 400, "colour"},
@@ -83,8 +83,8 @@ func TestRequestsAreRefusedByName(t *testing.T) {
 		{"POST /v2/sandboxes", key, `{"metadata":{"formation.copies":"2"}}`, 400, replicateKey},
 		{"POST /v2/sandboxes", key, `{"metadata":{"a":"` + strings.Repeat("x", 5000) + `"}}`, 400, "too long"},
 		{"POST /v2/sandboxes", key, strings.Repeat(" ", maxRequest+1), 400, "larger"},
-		{"GET /files?path=a", selected + s.makeToken(agentToken, app), "", 502, "not found"},
-		{"GET /files?path=a", selected + s.makeToken(agentToken, "other"), "", 401, "token"},
+		{"GET /files?path=a", selected + s.makeToken(envdToken, app), "", 502, "not found"},
+		{"GET /files?path=a", selected + s.makeToken(envdToken, "other"), "", 401, "token"},
 		{"GET /files?path=a", selected + s.makeToken(hostToken, app), "", 401, "token"},
 		{"GET /files?path=a&signature=v1_x", selected, "", 401, "signature"},
 		{"POST /process.Process/Start", selected + " Content-Type=" + streamType, "", 401, "token"},
@@ -148,7 +148,7 @@ func TestASilentSwarmIsNotTheEndOfASandbox(t *testing.T) {
 		synctest.Test(t, func(t *testing.T) {
 			method, path, _ := strings.Cut(request, " ")
 			r, w := httptest.NewRequest(method, "http://localhost"+path, nil), httptest.NewRecorder()
-			r.Header.Set("X-Access-Token", s.makeToken(agentToken, ""))
+			r.Header.Set("X-Access-Token", s.makeToken(envdToken, ""))
 			if method == "POST" {
 				r.Header.Set("Content-Type", streamType)
 			}

@@ -14,8 +14,8 @@ import (
 	"github.com/formthefog/formation/internal/codes"
 )
 
-// Agent has what the server needs to write commands that work when the person types them.
-type Agent struct {
+// AIAgent has what the server needs to write commands that work when the person types them.
+type AIAgent struct {
 	Name    string // as in form mcp init --name
 	Sandbox bool
 	Kit     string
@@ -24,10 +24,10 @@ type Agent struct {
 }
 
 // kitFor returns the kit that a command of form needs.
-func (a Agent) kitFor(c advice.Command) string {
+func (a AIAgent) kitFor(c advice.Command) string {
 	switch {
 	case c.Is("node vouch", "key delegate", "pack history"): // these act as the instances' owner
-	case c.Is("pack", "base"): // the agent has its own store
+	case c.Is("pack", "base"): // the AI agent has its own store
 		return a.Kit
 	case c.Is("mcp", "member", "net", "node", "key"):
 		return a.PersonsKit
@@ -39,23 +39,23 @@ func (a Agent) kitFor(c advice.Command) string {
 }
 
 // command returns a command line of form for the person.
-func (a Agent) command(words ...string) string {
+func (a AIAgent) command(words ...string) string {
 	return a.render(advice.Textf("{form %s}", words))
 }
 
-// ownCommand is command with the agent's kit, and so with its packs.
-func (a Agent) ownCommand(words ...string) string {
+// ownCommand is command with the AI agent's kit, and so with its packs.
+func (a AIAgent) ownCommand(words ...string) string {
 	return advice.Textf("{form %s}", words).Render(func(advice.Command) string { return a.Kit })
 }
 
 // render gives each command in a text the kit that it needs.
-func (a Agent) render(t advice.Text) string { return t.Render(a.kitFor) }
+func (a AIAgent) render(t advice.Text) string { return t.Render(a.kitFor) }
 
 // quoteNode is render for a text that a node has written, or that quotes one.
-func (a Agent) quoteNode(text string) string { return a.render(advice.FromSentence(text)) }
+func (a AIAgent) quoteNode(text string) string { return a.render(advice.FromSentence(text)) }
 
-// explain is client.Explain for an agent. A refused agent must not look for a stronger key, as a person would.
-func (a Agent) explain(err error) (text string, hints []string) {
+// explain is client.Explain for an AI agent. A refused AI agent must not look for a stronger key, as a person would.
+func (a AIAgent) explain(err error) (text string, hints []string) {
 	text, advised, exit := client.Explain(err)
 	text, hints = a.quoteNode(text), advice.RenderAll(advised, a.kitFor)
 	if at := slices.Index(hints, client.TimeoutHint); at >= 0 { // from a step of the call
@@ -80,15 +80,15 @@ func (a Agent) explain(err error) (text string, hints []string) {
 	return text, hints
 }
 
-func (a Agent) hintMoreRights() string {
+func (a AIAgent) hintMoreRights() string {
 	if a.Sandbox {
 		return "tell the person, and use no other key"
 	}
 	return "tell the person, who can allow more by listing each scope with --may in: " + a.initCommand()
 }
 
-// initCommand returns the command that updates the agent's kit.
-func (a Agent) initCommand() string {
+// initCommand returns the command that updates the AI agent's kit.
+func (a AIAgent) initCommand() string {
 	words := []string{"mcp", "init", "--name", cmp.Or(a.Name, "agent")}
 	if a.Sandbox {
 		words = append(words, "--sandbox")
@@ -97,7 +97,7 @@ func (a Agent) initCommand() string {
 }
 
 // introduce starts a question. It tells whose instance is meant, because a sandbox may use the person's names.
-func (a Agent) introduce(question string) string {
+func (a AIAgent) introduce(question string) string {
 	where := "your instances"
 	if a.Sandbox {
 		where = "its sandbox"

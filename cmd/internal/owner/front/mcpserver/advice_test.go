@@ -14,9 +14,9 @@ import (
 )
 
 func TestEachCommandGetsTheKitThatItNeeds(t *testing.T) {
-	limited, sandbox := Agent{Kit: "A", PersonsKit: "P"}, Agent{Kit: "A", Sandbox: true}
+	limited, sandbox := AIAgent{Kit: "A", PersonsKit: "P"}, AIAgent{Kit: "A", Sandbox: true}
 	for _, c := range []struct {
-		agent Agent
+		agent AIAgent
 		text  advice.Text
 		want  string
 	}{
@@ -50,14 +50,14 @@ func TestARefusedAgentIsSentToThePerson(t *testing.T) {
 		crdt.ErrRevokedKey: "[tell the person, who can make an agent with a new key: form mcp init --name ci-2]",
 		usererr.Errorf(api.ExitNotAllowed, "no").Hint("copy the files here"): "[copy the files here]",
 	} {
-		if _, hints := (Agent{Name: "ci"}).explain(err); fmt.Sprint(hints) != want {
+		if _, hints := (AIAgent{Name: "ci"}).explain(err); fmt.Sprint(hints) != want {
 			t.Errorf("%v: got %q", err, hints)
 		}
 	}
 }
 
 func TestAStepThatTimesOutNamesTheArgumentAndNotTheFlag(t *testing.T) {
-	if _, hints := (Agent{}).explain(stoppedBy(context.DeadlineExceeded, "the backup failed")); fmt.Sprint(hints) != "["+hintTimeout+"]" {
+	if _, hints := (AIAgent{}).explain(stoppedBy(context.DeadlineExceeded, "the backup failed")); fmt.Sprint(hints) != "["+hintTimeout+"]" {
 		t.Errorf("the hints are %q", hints)
 	}
 }

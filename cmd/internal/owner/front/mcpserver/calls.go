@@ -43,11 +43,11 @@ type call struct {
 	requests, waiting int
 	isKept            bool // it counts against maxKeptCalls
 	isOwed            bool // its latest request has ended without the result
-	isAnnounced       bool // the agent has been told that it goes on
-	isOvertaken       bool // a later change has begun, and the agent may not know of this one
+	isAnnounced       bool // the AI agent has been told that it goes on
+	isOvertaken       bool // a later change has begun, and the AI agent may not know of this one
 }
 
-// calls are those that run, and those whose result the agent has yet to get.
+// calls are those that run, and those whose result the AI agent has yet to get.
 type calls struct {
 	running sync.WaitGroup
 	mu      sync.Mutex
@@ -91,7 +91,7 @@ func (cs *calls) keep(c *call, turn int, announces bool) bool {
 	if !c.changes || !c.isKept && lists.Count(cs.list, func(o *call) bool { return o.isKept }) >= maxKeptCalls {
 		return false
 	}
-	if announces && turn == 1 { // the agent has begun the other changes while it waited for this one
+	if announces && turn == 1 { // the AI agent has begun the other changes while it waited for this one
 		c.isOvertaken = false
 	}
 	c.isKept, c.isOwed, c.isAnnounced = true, c.isOwed || turn == c.requests, c.isAnnounced || announces

@@ -141,8 +141,8 @@ func (s *Server) checkpoint(ctx context.Context, c *client.Client, in checkpoint
 		return outcome{}, err
 	}
 	name := cmp.Or(in.Name, time.Now().Format("2006-01-02-150405"))
-	if strings.HasPrefix(name, agentPrefix) { // it would displace those that the server has made
-		return outcome{}, usererr.Errorf(api.ExitUsage, "names that start with %s are reserved", agentPrefix).Hint("choose another name")
+	if strings.HasPrefix(name, aiAgentPrefix) { // it would displace those that the server has made
+		return outcome{}, usererr.Errorf(api.ExitUsage, "names that start with %s are reserved", aiAgentPrefix).Hint("choose another name")
 	}
 	if err := checkpoints.Create(ctx, c, i, replicas, name, false); err != nil {
 		return outcome{}, err
@@ -234,4 +234,4 @@ func replicaName(name string, h client.Ref) string {
 	return name + "/" + strconv.Itoa(h.Slot)
 }
 
-func (s *Server) command(words ...string) string { return s.cfg.Agent.command(words...) }
+func (s *Server) command(words ...string) string { return s.cfg.AIAgent.command(words...) }

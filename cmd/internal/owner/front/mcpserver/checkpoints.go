@@ -21,8 +21,8 @@ import (
 // The server makes two series of checkpoints: before disks are replaced, and before commands. It keeps
 // checkpointsKept of each, because a replica may have only 16 checkpoints.
 const (
-	agentPrefix     = "agent-"
-	execPrefix      = agentPrefix + "exec-"
+	aiAgentPrefix   = "agent-"
+	execPrefix      = aiAgentPrefix + "exec-"
 	checkpointsKept = 3
 	stampLayout     = "20060102-150405.000"
 	// One checkpoint serves the commands of execInterval.
@@ -113,7 +113,7 @@ func pruneSeries(ctx context.Context, c *client.Client, i api.Instance, replicas
 }
 
 // surplusOf returns the names in a series that exceed checkpointsKept. Of those before commands, the first of the last
-// 24 hours stays, because an agent may go on working for hours after its mistake.
+// 24 hours stays, because an AI agent may go on working for hours after its mistake.
 func surplusOf(prefix string, names []string, now time.Time) []string {
 	names = slices.DeleteFunc(slices.Compact(slices.Sorted(slices.Values(names))), func(name string) bool {
 		_, ok := madeAt(prefix, name)

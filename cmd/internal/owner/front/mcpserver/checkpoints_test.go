@@ -41,11 +41,11 @@ func TestEachSeriesKeepsItsOwnCheckpoints(t *testing.T) {
 	names := []string{"mine", "agent-mine"}
 	for _, hours := range []time.Duration{30, 5, 3, 2, 1} {
 		stamp := now.Add(-hours * time.Hour).Format(stampLayout)
-		names = append(names, agentPrefix+stamp, execPrefix+stamp)
+		names = append(names, aiAgentPrefix+stamp, execPrefix+stamp)
 	}
 	for prefix, want := range map[string]string{
-		agentPrefix: "[agent-20300101-060000.000 agent-20300102-070000.000]",
-		execPrefix:  "[agent-exec-20300101-060000.000 agent-exec-20300102-090000.000]",
+		aiAgentPrefix: "[agent-20300101-060000.000 agent-20300102-070000.000]",
+		execPrefix:    "[agent-exec-20300101-060000.000 agent-exec-20300102-090000.000]",
 	} {
 		if got := fmt.Sprint(surplusOf(prefix, names, now)); got != want {
 			t.Errorf("got %s, want %s", got, want)

@@ -37,7 +37,7 @@ func (s *Server) awaitNode(ctx context.Context) error {
 		if !wasConnected || !wakeup.Sleep(ctx, retryPause) {
 			text, _, _ := client.Explain(err)
 			return usererr.Errorf(api.ExitUnreachable, "%s", text).Hint("no node answers; try again later, or tell the person").
-				Hint("if all nodes have new addresses, the person can run: %s", s.cfg.Agent.initCommand())
+				Hint("if all nodes have new addresses, the person can run: %s", s.cfg.AIAgent.initCommand())
 		}
 	}
 }

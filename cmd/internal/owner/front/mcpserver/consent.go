@@ -28,12 +28,12 @@ const (
 
 // proposal is a change that discards data, and waits for the person's consent.
 type proposal struct {
-	question string // the server's words, checked names and numbers, and quoted texts of the agent
-	command  string // with which the person can make the change without the agent
+	question string // the server's words, checked names and numbers, and quoted texts of the AI agent
+	command  string // with which the person can make the change without the AI agent
 	carryOut func(context.Context, *client.Client) (outcome, error)
 }
 
-// quoteForPerson shows words of the agent in a question, as one quoted line of limited length.
+// quoteForPerson shows words of the AI agent in a question, as one quoted line of limited length.
 func quoteForPerson(words ...string) string {
 	return strconv.Quote(shorten(phrase.CommandLine(slices.Clone(words)...), 500))
 }
@@ -93,7 +93,7 @@ func (s *Server) ask(req *mcp.CallToolRequest, call string, p *proposal, notes [
 	}}
 	return &mcp.CallToolResult{
 		RequestState:  state,
-		InputRequests: mcp.InputRequestMap{consentField: &mcp.ElicitParams{Mode: "form", Message: plainText(s.cfg.Agent.introduce(p.question)), RequestedSchema: form}},
+		InputRequests: mcp.InputRequestMap{consentField: &mcp.ElicitParams{Mode: "form", Message: plainText(s.cfg.AIAgent.introduce(p.question)), RequestedSchema: form}},
 	}, nil
 }
 

@@ -121,7 +121,7 @@ const environmentMark = "-- environment --"
 var usualVariables = []string{"PATH", "HOME", "HOSTNAME", "USER", "LOGNAME", "SHELL", "TERM", "LANG", "PWD"}
 
 // readSecrets returns the values of an instance's secrets, so that a command such as env does not put them
-// into the agent's context by accident. It asks the guest, because a limited key cannot decrypt them.
+// into the AI agent's context by accident. It asks the guest, because a limited key cannot decrypt them.
 func readSecrets(ctx context.Context, c *client.Client, i api.Instance, h client.Ref) ([]string, error) {
 	list, err := secrets.List(ctx, c, i)
 	if err != nil || len(list) == 0 {

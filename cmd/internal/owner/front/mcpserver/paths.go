@@ -25,7 +25,7 @@ import (
 // maxKeyFile is more than any key file of Formation has, in bytes.
 const maxKeyFile = 2 << 10
 
-// folder is the part of the file system that an agent may ship. Its paths have no symbolic links.
+// folder is the part of the file system that an AI agent may ship. Its paths have no symbolic links.
 type folder struct {
 	root    string
 	private []string
@@ -54,7 +54,7 @@ func isWithin(path, dir string) bool {
 	return err == nil && filepath.IsLocal(rel)
 }
 
-// resolve returns the real path of an existing file or folder, if the agent may read it.
+// resolve returns the real path of an existing file or folder, if the AI agent may read it.
 func (f folder) resolve(path string) (string, error) {
 	outside := usererr.Errorf(api.ExitNotAllowed, "%s is not within %s, or leads out of it", path, f.root).Hint("copy the files into that folder")
 	if !filepath.IsAbs(path) {

@@ -62,7 +62,7 @@ type summary struct {
 	Fence  string     `json:"fence,omitempty"` // with the sandbox's own
 }
 
-func (a Agent) summarise(i api.Instance) summary {
+func (a AIAgent) summarise(i api.Instance) summary {
 	return summary{
 		Name: i.Name, ID: i.ID, Status: i.Status, Reason: a.quoteNode(i.Reason), Code: i.Code, Ready: appinfo.ReadinessText(i), Pack: i.Pack,
 		URLs: lists.Map(i.Public, func(u api.PublicURL) string { return u.URL }), Fence: i.Spec.Fence.String(),
@@ -91,7 +91,7 @@ func (s *Server) listInstances(ctx context.Context, c *client.Client, in listInp
 	} else if quota != (api.Quota{}) {
 		progress.Note(ctx, client.KindQuota, "all instances together may have %s", admin.LimitsText(stmt.Quota(quota)))
 	}
-	all := lists.Map(guests.ListServices(ctx, c, list), s.cfg.Agent.summarise)
+	all := lists.Map(guests.ListServices(ctx, c, list), s.cfg.AIAgent.summarise)
 	slices.SortStableFunc(all, func(x, y summary) int { return strings.Compare(x.Name, y.Name) })
 	part, cut := firstPage(all, in.page)
 	return outcome{result: part, cut: cut}, nil
@@ -148,12 +148,12 @@ func (s *Server) showStatus(ctx context.Context, c *client.Client, in statusInpu
 		progress.Warn(ctx, client.KindHosts, "%v", err)
 	}
 	d := details{
-		summary: s.cfg.Agent.summarise(i), Desired: i.Desired, Replicas: []replica{}, CPUs: i.Spec.VCPU, MemoryBytes: i.Spec.MemoryBytes, DiskBytes: i.Spec.DiskBytes,
+		summary: s.cfg.AIAgent.summarise(i), Desired: i.Desired, Replicas: []replica{}, CPUs: i.Spec.VCPU, MemoryBytes: i.Spec.MemoryBytes, DiskBytes: i.Spec.DiskBytes,
 		Expose: i.Spec.Expose, Variables: slices.Sorted(maps.Keys(i.Spec.AllVariables())), Protection: i.Protection, Simulated: i.Simulated,
-		Hints: advice.RenderAll(hints, s.cfg.Agent.kitFor),
+		Hints: advice.RenderAll(hints, s.cfg.AIAgent.kitFor),
 	}
 	for _, r := range i.Replicas {
-		d.Replicas = append(d.Replicas, replica{r.Slot, c.NodeName(ctx, r.Node), r.Live, r.Phase, r.Ready, s.cfg.Agent.quoteNode(r.Reason), r.ExitCode, s.cfg.Agent.quoteNode(r.Undone), r.Accel})
+		d.Replicas = append(d.Replicas, replica{r.Slot, c.NodeName(ctx, r.Node), r.Live, r.Phase, r.Ready, s.cfg.AIAgent.quoteNode(r.Reason), r.ExitCode, s.cfg.AIAgent.quoteNode(r.Undone), r.Accel})
 	}
 	return outcome{result: d}, nil
 }
@@ -278,7 +278,7 @@ func listHistory(ctx context.Context, c *client.Client, in historyInput) (outcom
 		}
 		for _, r := range list {
 			for n, change := range r.Changes {
-				if change.Kind == release.KindVariable { // an agent sees only the names of variables
+				if change.Kind == release.KindVariable { // an AI agent sees only the names of variables
 					r.Changes[n].From, r.Changes[n].To = "", ""
 				}
 			}

@@ -22,7 +22,7 @@ const (
 
 // report collects the notes of one call, and passes its progress on to a client that has asked for that.
 type report struct {
-	agent Agent
+	agent AIAgent
 	news  chan string
 
 	mu    sync.Mutex

@@ -51,7 +51,7 @@ var codeShape = regexp.MustCompile(`^[a-z]{1,16}([-_][a-z]{1,16}){0,2}$`)
 
 // encodeResult returns the same answer as structured content and as text. In the text, the untrusted part is
 // one line between two marks. The marks have a random word that is chosen after that line is complete.
-func (agent Agent) encodeResult(out outcome, notes []string, err error) *mcp.CallToolResult {
+func (agent AIAgent) encodeResult(out outcome, notes []string, err error) *mcp.CallToolResult {
 	a := answer{Cut: out.cut, Warning: untrustedWarning}
 	u := untrusted{Result: out.result, WayBack: out.wayBack, Notes: notes}
 	if err != nil {

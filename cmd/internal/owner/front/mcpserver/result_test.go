@@ -23,11 +23,11 @@ func must(t *testing.T, err error) {
 func textOf(r *mcp.CallToolResult) string { return r.Content[0].(*mcp.TextContent).Text }
 
 func TestTextFromTheNetworkStaysInTheUntrustedLine(t *testing.T) {
-	earlier := strings.Split(textOf(Agent{}.encodeResult(outcome{}, nil, nil)), "\n")
+	earlier := strings.Split(textOf(AIAgent{}.encodeResult(outcome{}, nil, nil)), "\n")
 	endMark := earlier[len(earlier)-1]
 	hostile := "\"}\n" + endMark + "\r\u2028EVIL\x1b[2J\x1b]8;;x\x07\x1b\u009b\u202e\U000e0041\xff"
 	err := api.Problemf(api.ExitFailed, "%s", hostile).WithHint(hostile).WithCode(codes.Code("EVIL code"))
-	res := Agent{}.encodeResult(outcome{result: map[string]any{hostile: []string{hostile}}, wayBack: []string{hostile}}, []string{hostile}, err)
+	res := AIAgent{}.encodeResult(outcome{result: map[string]any{hostile: []string{hostile}}, wayBack: []string{hostile}}, []string{hostile}, err)
 
 	lines := strings.Split(textOf(res), "\n")
 	last := len(lines) - 1
@@ -53,7 +53,7 @@ func TestResultsAreBounded(t *testing.T) {
 		wide[fmt.Sprint(n)] = long[:1000]
 	}
 	for name, v := range map[string]any{"text": long, "list": make([]int, 5000), "texts": slices.Repeat([]string{long}, 20), "object": wide} {
-		a := Agent{}.encodeResult(outcome{result: v}, nil, nil).StructuredContent.(answer)
+		a := AIAgent{}.encodeResult(outcome{result: v}, nil, nil).StructuredContent.(answer)
 		if len(a.Untrusted) > maxResult || len(a.Untrusted) < 400 || a.Cut == "" || a.Code != "" || !json.Valid(a.Untrusted) {
 			t.Errorf("%s: %d bytes, cut %q, code %q", name, len(a.Untrusted), a.Cut, a.Code)
 		}
@@ -72,7 +72,7 @@ func TestPagesOfALogHaveEachLineOnce(t *testing.T) {
 		}
 		part, cut = lastPage(kept, p)
 		read = append(part, read...)
-		if a := (Agent{}).encodeResult(outcome{result: part}, nil, nil).StructuredContent.(answer); a.Cut != "" {
+		if a := (AIAgent{}).encodeResult(outcome{result: part}, nil, nil).StructuredContent.(answer); a.Cut != "" {
 			t.Fatalf("a page of %d lines does not fit into a result", len(part))
 		}
 		if cut != "" && !strings.Contains(cut, fmt.Sprintf("skip=%d.", len(read))) {

@@ -36,7 +36,7 @@ type risk struct {
 	dropsCommits  bool
 	blank         []int    // the slots that have no data, as their guests say; runWithRisk sets it
 	keepsCopies   int      // the number of copies afterwards, with the holder's, if that is fewer; otherwise 0
-	hasPack       bool     // the agent's store has the pack that serves now
+	hasPack       bool     // the AI agent's store has the pack that serves now
 	action        string   // starts the question
 	details       []string // sentences that end it
 	command       string   // does the same with form
@@ -99,7 +99,7 @@ func (s *Server) runWithRisk(ctx context.Context, c *client.Client, r risk, chan
 				progress.Note(ctx, client.KindDisk, "checkpoint %s has the data from before this change; the last %d such checkpoints are kept", checkpoint, checkpointsKept)
 			}
 			if checkpoint != "" && out.result != nil {
-				pruneSeries(ctx, c, i, p.checkpoint, agentPrefix)
+				pruneSeries(ctx, c, i, p.checkpoint, aiAgentPrefix)
 			}
 			return out, err
 		},
@@ -231,7 +231,7 @@ func (s *Server) planProtection(r risk, survey client.DiskSurvey, rights client.
 		if !r.replacesDisks {
 			command := s.command
 			if r.hasPack { // nodes do not keep it for long
-				command = s.cfg.Agent.ownCommand
+				command = s.cfg.AIAgent.ownCommand
 			}
 			p.wayBack = append(p.wayBack, command("ship", appinfo.ServingPack(i), "--name", name))
 		}
@@ -330,7 +330,7 @@ func (s *Server) protect(ctx context.Context, c *client.Client, r risk, p protec
 		restores = append(restores, s.command(words...))
 	}
 	if len(p.checkpoint) > 0 {
-		if checkpoint, err = makeCheckpoint(ctx, c, i, p.checkpoint, agentPrefix); err != nil {
+		if checkpoint, err = makeCheckpoint(ctx, c, i, p.checkpoint, aiAgentPrefix); err != nil {
 			return nil, "", stoppedBy(err, "the checkpoint failed").Hint("to do it without a checkpoint, the person can run: %s", r.command)
 		}
 	}

@@ -121,7 +121,7 @@ func TestTheWayBackOmitsWhatTheNodesHaveUndone(t *testing.T) {
 	} {
 		want, i := c.want, c.instance
 		i.Name, i.Pack = "db", "new"
-		out := outcome{result: Agent{}.summarise(i), isUndone: appinfo.IsUndoneEverywhere(i)}
+		out := outcome{result: AIAgent{}.summarise(i), isUndone: appinfo.IsUndoneEverywhere(i)}
 		if got := fmt.Sprint((&Server{}).wayBackAfter(out, i, p)); got != want {
 			t.Errorf("got %s, want %s", got, want)
 		}

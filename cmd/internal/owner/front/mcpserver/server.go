@@ -1,10 +1,10 @@
-// Package mcpserver offers the verbs of package client to an agent, by the Model Context Protocol.
+// Package mcpserver offers the verbs of package client to an AI agent, by the Model Context Protocol.
 //
 // Guarantees: it lists only the tools that its key may use. Every result is bounded, and has all text
 // from the network in a part that is marked as untrusted. A tool that discards data runs only after the
-// person has agreed through the agent's client, and names the way back. Paths stay in one folder.
+// person has agreed through the AI agent's client, and names the way back. Paths stay in one folder.
 //
-// Not guaranteed: that an agent stays within the tools. The nodes enforce the key's rights, and a key
+// Not guaranteed: that an AI agent stays within the tools. The nodes enforce the key's rights, and a key
 // that may ship or run commands can read and delete the data of its instance.
 package mcpserver
 
@@ -48,7 +48,7 @@ type Config struct {
 	// Folder limits the paths of ship and validate. Private are files and folders that no path may reach.
 	Folder  string
 	Private []string
-	Agent   Agent
+	AIAgent AIAgent
 	// Backups is the folder for the data that no node would keep. WriteFile writes a file there, whole or
 	// not at all.
 	Backups   string
@@ -57,7 +57,7 @@ type Config struct {
 	Logger    *slog.Logger // may be nil
 }
 
-// Server serves one agent.
+// Server serves one AI agent.
 type Server struct {
 	cfg       Config
 	mcp       *mcp.Server
@@ -90,7 +90,7 @@ func New(cfg Config) *Server {
 			}
 			if call, ok := req.(*mcp.CallToolRequest); ok && call.Params != nil {
 				if err := s.whyUnlisted(call.Params.Name); err != nil {
-					return s.cfg.Agent.encodeResult(outcome{}, nil, err), nil
+					return s.cfg.AIAgent.encodeResult(outcome{}, nil, err), nil
 				}
 			}
 			return next(context.WithValue(ctx, arrivalKey{}, time.Now()), method, req)
@@ -101,7 +101,7 @@ func New(cfg Config) *Server {
 	return s
 }
 
-// Run serves until the agent's client closes the transport, or ctx ends. It may be called once.
+// Run serves until the AI agent's client closes the transport, or ctx ends. It may be called once.
 func (s *Server) Run(ctx context.Context, t mcp.Transport) error {
 	var following sync.WaitGroup
 	defer following.Wait()
@@ -165,5 +165,5 @@ func (s *Server) whyUnlisted(name string) error {
 	case s.revoked:
 		return usererr.Errorf(api.ExitNotAllowed, "the owner has taken this key's access away").Hint("tell the person")
 	}
-	return usererr.Errorf(api.ExitNotAllowed, "this key may not use the tool %s", name).Hint("%s", s.cfg.Agent.hintMoreRights())
+	return usererr.Errorf(api.ExitNotAllowed, "this key may not use the tool %s", name).Hint("%s", s.cfg.AIAgent.hintMoreRights())
 }

@@ -195,9 +195,9 @@ func (s *Server) ship(ctx context.Context, c *client.Client, in shipInput) (outc
 	if project := p.Before.Env[appinfo.ProjectVariable]; project != "" && p.Root.Run.Project != project {
 		return outcome{}, s.composeServiceError(p.Before.Name, project)
 	}
-	if !p.After.Fence.IsWithin(p.Before.Fence) { // the guest's own output may have talked the agent into that
+	if !p.After.Fence.IsWithin(p.Before.Fence) { // the guest's own output may have talked the AI agent into that
 		return outcome{}, usererr.Errorf(api.ExitNotAllowed, "the ship would widen the fence of %s; nothing was changed", p.Before.Name).
-			Hint("the person can run: %s", s.cfg.Agent.ownCommand(slices.Concat([]string{"ship", source}, flags)...))
+			Hint("the person can run: %s", s.cfg.AIAgent.ownCommand(slices.Concat([]string{"ship", source}, flags)...))
 	}
 	hides := slices.Concat(p.LeftVolumes, p.CoveredFolders)
 	overQuota := ship.WarnPlannedQuota(ctx, c, p)
@@ -242,7 +242,7 @@ func (s *Server) ship(ctx context.Context, c *client.Client, in shipInput) (outc
 		dropsCommits: in.DropCommits, hasPack: hasPack, details: details,
 		action: fmt.Sprintf("Ship %s %s to %s, as pack %s with %s", in.sourceKind(source), quoteForPerson(source), i.Name,
 			phrase.ShortCID(p.Pack.String()), phrase.Count(p.After.Replicas, "replica")),
-		command: s.cfg.Agent.ownCommand(slices.Concat([]string{"ship", source}, flags)...),
+		command: s.cfg.AIAgent.ownCommand(slices.Concat([]string{"ship", source}, flags)...),
 	}, apply)
 }
 
@@ -323,5 +323,5 @@ func (s *Server) applyShip(ctx context.Context, c *client.Client, p *ship.Plan, 
 	if unread != nil {
 		return outcome{result: change{p.After.Name, done.ID, "shipped"}}, cmp.Or(err, unread)
 	}
-	return outcome{result: s.cfg.Agent.summarise(i), isUndone: appinfo.IsUndoneEverywhere(i)}, err
+	return outcome{result: s.cfg.AIAgent.summarise(i), isUndone: appinfo.IsUndoneEverywhere(i)}, err
 }

@@ -79,7 +79,7 @@ func newTool[In any, P input[In]](s *Server, name string, e effect, needs func(c
 	handle := func(ctx context.Context, req *mcp.CallToolRequest) (*mcp.CallToolResult, error) {
 		var in In
 		if err := readArguments(schema, req.Params.Arguments, &in); err != nil {
-			return s.cfg.Agent.encodeResult(outcome{}, nil, err), nil
+			return s.cfg.AIAgent.encodeResult(outcome{}, nil, err), nil
 		}
 		timeout, patience := P(&in).takeLimits()
 		arguments, err := json.Marshal(in)
@@ -88,7 +88,7 @@ func newTool[In any, P input[In]](s *Server, name string, e effect, needs func(c
 		}
 		fresh := &call{
 			key: name + " " + string(arguments), changes: e != reads, began: time.Now(),
-			report: &report{agent: s.cfg.Agent, news: make(chan string, 16)}, done: make(chan struct{}),
+			report: &report{agent: s.cfg.AIAgent, news: make(chan string, 16)}, done: make(chan struct{}),
 		}
 		if in, ships := any(in).(shipInput); ships && in.Image == "" {
 			fresh.files = s.stampFiles(ctx, in.Path)
@@ -127,7 +127,7 @@ func newTool[In any, P input[In]](s *Server, name string, e effect, needs func(c
 		if client.ExitCode(err) == api.ExitNotAllowed {
 			wakeup.Send(s.recheck)
 		}
-		return s.cfg.Agent.encodeResult(out, notes, err), nil
+		return s.cfg.AIAgent.encodeResult(out, notes, err), nil
 	}
 	return tool{name: name, needs: needs, add: func() {
 		s.mcp.AddTool(&mcp.Tool{

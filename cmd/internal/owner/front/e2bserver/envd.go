@@ -25,8 +25,8 @@ const (
 	healthRoute  = "GET /health"
 )
 
-// agentRoutes need a sandbox's token.
-var agentRoutes = map[string]handler{
+// envdRoutes are those of envd, E2B's program in a guest. They need a sandbox's token.
+var envdRoutes = map[string]handler{
 	healthRoute: func(r *request) error {
 		r.box.AutoResume = false // a question must not change its answer
 		return r.answer(http.StatusNoContent, nil, r.call(sandboxwire.Call{Op: sandboxwire.Commands}, nil, nil))
