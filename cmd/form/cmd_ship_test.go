@@ -96,8 +96,8 @@ func TestATimeoutNamesTheStepThatItEnds(t *testing.T) {
 	}
 }
 
-// A fenced instance runs one replica, so form does not wait for claims on the other slots.
-func TestServeUntilStoredAwaitsOneFencedReplica(t *testing.T) {
+// A leased instance runs one replica, so form does not wait for claims on the other slots.
+func TestServeUntilStoredAwaitsOneLeasedReplica(t *testing.T) {
 	h := newHome(t)
 	h.daemon.wanted = 1
 	inst := h.addInstance(appspec.Spec{Name: "web", Replicas: 3, Voters: []stmt.Key{stmt.KeyOf(testKey(2))}, Partition: appspec.PartitionFence})

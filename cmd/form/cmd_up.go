@@ -99,11 +99,11 @@ func addProjectFlags(f *pflag.FlagSet, o *compose.Options) {
 }
 
 func (a *app) runUp(ctx context.Context, o upOptions) (err error) {
-	if !slices.Contains([]image.PullPolicy{image.PullAlways, image.PullMissing, image.PullNever, "policy"}, image.PullPolicy(o.pull)) {
+	if !slices.Contains([]image.PullMode{image.PullAlways, image.PullMissing, image.PullNever, "policy"}, image.PullMode(o.pull)) {
 		return usererr.Errorf(api.ExitUsage, "--pull: %q is not always, missing, never or policy", o.pull)
 	}
 	if o.pull != "policy" {
-		o.Pull = image.PullPolicy(o.pull)
+		o.Pull = image.PullMode(o.pull)
 	}
 	if o.project.Arch, err = packer.ParsePlatform(o.Platform); err != nil {
 		return err

@@ -78,7 +78,7 @@ func lendToStep(r *runRequest) (*loans, error) {
 	if !r.Install {
 		return l, nil
 	}
-	if err := l.lendPolicy(); err != nil {
+	if err := l.lendPolicyRC(); err != nil {
 		return l, fmt.Errorf("lend %s: %w", policyRC, err)
 	}
 	for name, at := range map[string]string{lentLists: "/var/lib/apt/lists", lentDebs: aptDebs} {
@@ -148,8 +148,8 @@ func (l *loans) lendResolv(text []byte) error {
 	return l.bindMount(lent, target)
 }
 
-// lendPolicy prevents invoke-rc.d from starting services.
-func (l *loans) lendPolicy() error {
+// lendPolicyRC prevents invoke-rc.d from starting services.
+func (l *loans) lendPolicyRC() error {
 	const script = "#!/bin/sh\nexit 101\n"
 	lent := lendDir + "/policy-rc.d"
 	if err := os.WriteFile(lent, []byte(script), 0o755); err != nil {

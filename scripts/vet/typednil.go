@@ -271,7 +271,7 @@ func variableMayBeNil(alloc *ssa.Alloc, load *ssa.UnOp, at *ssa.BasicBlock) stri
 		}
 	}
 	for d := at; d != nil; d = d.Idom() {
-		if cond := guardingComparison(d); cond != nil && (isError(cond.X.Type()) || isLoadOf(cond.X, alloc)) {
+		if cond := nilCheckBefore(d); cond != nil && (isError(cond.X.Type()) || isLoadOf(cond.X, alloc)) {
 			return ""
 		}
 	}
@@ -289,7 +289,7 @@ func isError(t types.Type) bool { return types.Identical(t, types.Universe.Looku
 func isChecked(v ssa.Value, at *ssa.BasicBlock) bool {
 	extract, several := v.(*ssa.Extract)
 	for d := at; d != nil; d = d.Idom() {
-		cond, taken := guardOf(d)
+		cond, taken := conditionBefore(d)
 		if cond == nil || d.Idom() == nil {
 			continue
 		}
@@ -343,9 +343,9 @@ func stemsFrom(v, tuple ssa.Value, seen map[ssa.Value]bool) bool {
 	return false
 }
 
-// guardingComparison returns the comparison with nil that leads to b, if any.
-func guardingComparison(b *ssa.BasicBlock) *ssa.BinOp {
-	cond, _ := guardOf(b)
+// nilCheckBefore returns the comparison with nil that leads to b, if any.
+func nilCheckBefore(b *ssa.BasicBlock) *ssa.BinOp {
+	cond, _ := conditionBefore(b)
 	cmp, ok := cond.(*ssa.BinOp)
 	if !ok || !isNil(cmp.Y) {
 		return nil
@@ -353,8 +353,8 @@ func guardingComparison(b *ssa.BasicBlock) *ssa.BinOp {
 	return cmp
 }
 
-// guardOf returns the condition of the only branch that leads to b, or nil, and its value in b.
-func guardOf(b *ssa.BasicBlock) (cond ssa.Value, taken bool) {
+// conditionBefore returns the condition of the only branch that leads to b, or nil, and its value in b.
+func conditionBefore(b *ssa.BasicBlock) (cond ssa.Value, taken bool) {
 	if len(b.Preds) != 1 {
 		return nil, false
 	}

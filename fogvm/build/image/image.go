@@ -42,14 +42,14 @@ type Store interface {
 	AddImage(ctx context.Context, path, kind, format string) (rootnode.Entry, error)
 }
 
-// PullPolicy decides when Pull contacts the registry.
-type PullPolicy string
+// PullMode decides when Pull contacts the registry.
+type PullMode string
 
-// The policies, named as compose files name them.
+// The modes, named as in the pull_policy of a compose file.
 const (
-	PullMissing PullPolicy = "missing" // only if the name has not been imported before
-	PullAlways  PullPolicy = "always"
-	PullNever   PullPolicy = "never"
+	PullMissing PullMode = "missing" // only if the name has not been imported before
+	PullAlways  PullMode = "always"
+	PullNever   PullMode = "never"
 )
 
 // Errors for errors.Is.

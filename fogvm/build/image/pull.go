@@ -12,25 +12,25 @@ import (
 )
 
 // Pull imports an image from a registry, using the logins of docker login or podman login. An empty
-// policy means PullMissing.
-func (im *Importer) Pull(ctx context.Context, ref string, policy PullPolicy) (*Image, error) {
+// mode means PullMissing.
+func (im *Importer) Pull(ctx context.Context, ref string, mode PullMode) (*Image, error) {
 	parsed, err := name.ParseReference(ref)
 	if err != nil {
 		return nil, invalidf("%.200q is not an image name such as node:22 or ghcr.io/owner/app:1.0", ref)
 	}
-	img, err := im.pullImage(ctx, parsed, cmp.Or(policy, PullMissing))
+	img, err := im.pullImage(ctx, parsed, cmp.Or(mode, PullMissing))
 	return img, wrapWithName(ctx, ref, err)
 }
 
-func (im *Importer) pullImage(ctx context.Context, ref name.Reference, policy PullPolicy) (*Image, error) {
-	if policy != PullMissing && policy != PullAlways && policy != PullNever {
-		return nil, fmt.Errorf("unknown pull policy %q; use missing, always or never", policy)
+func (im *Importer) pullImage(ctx context.Context, ref name.Reference, mode PullMode) (*Image, error) {
+	if mode != PullMissing && mode != PullAlways && mode != PullNever {
+		return nil, fmt.Errorf("unknown pull policy %q; use missing, always or never", mode)
 	}
 	_, pinned := ref.(name.Digest)
-	if known, ok := im.loadRecord(im.nameKey(ref)); ok && (pinned || policy != PullAlways) {
+	if known, ok := im.loadRecord(im.nameKey(ref)); ok && (pinned || mode != PullAlways) {
 		return known.makeImage(ref)
 	}
-	if policy == PullNever {
+	if mode == PullNever {
 		return nil, fmt.Errorf("%w on this machine, and the pull policy is never", ErrNotFound)
 	}
 	reg, err := im.openRegistry(ctx, ref.Context())

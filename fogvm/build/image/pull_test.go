@@ -28,14 +28,14 @@ func startRegistry(t *testing.T) *imagetest.Registry {
 	return r
 }
 
-func pull(t *testing.T, im *Importer, ref string, policy PullPolicy) *Image {
+func pull(t *testing.T, im *Importer, ref string, mode PullMode) *Image {
 	t.Helper()
-	img, err := im.Pull(t.Context(), ref, policy)
+	img, err := im.Pull(t.Context(), ref, mode)
 	check(t, err)
 	return img
 }
 
-func TestPullPolicies(t *testing.T) {
+func TestPullModes(t *testing.T) {
 	im, reg := newImporter(t), startRegistry(t)
 	im.Mirrors = map[string]string{"*": reg.Host}
 	source := makeImage(items{file("v", "1")})

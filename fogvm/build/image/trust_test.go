@@ -185,8 +185,8 @@ func TestOnlyAPrivateRegistryMayReferToPrivateAddresses(t *testing.T) {
 		{private, "[fe80::1]", nil, false},
 		{private, "0.0.0.0", nil, false},
 	} {
-		guard := &checkedTransport{registry: &url.URL{Host: c.registry}, insecure: c.list}
-		if err := guard.checkDestination(must(http.NewRequest(http.MethodGet, "https://"+c.target, nil)), true); (err == nil) != c.allowed {
+		transport := &checkedTransport{registry: &url.URL{Host: c.registry}, insecure: c.list}
+		if err := transport.checkDestination(must(http.NewRequest(http.MethodGet, "https://"+c.target, nil)), true); (err == nil) != c.allowed {
 			t.Errorf("%+v: %v", c, err)
 		}
 	}

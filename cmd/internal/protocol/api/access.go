@@ -46,7 +46,7 @@ const (
 // which ask package packaccess. The rules of HTTP requests are in server.routes.
 var streamRules = map[string]access{
 	Proto:             member,
-	"wg/1":            member, // WireGuard itself answers only the peers that the mesh policy allows
+	"wg/1":            member, // WireGuard itself answers only the peers that package reach allows
 	ProtoProxy:        ports,
 	ProtoExec:         commands,
 	ProtoOwner:        anyKey, // the guest applies the scopes

@@ -237,7 +237,7 @@ type Self struct {
 	Node     Node     `json:"node"`
 	Network  Network  `json:"network"`
 	HasRoot  bool     `json:"has_root"`          // holds the network's root key
-	Accept   string   `json:"accept"`            // the --accept policy in its textual form
+	Accept   string   `json:"accept"`            // the setting accept in its textual form
 	API      string   `json:"api"`               // unix:///path, empty over libp2p
 	Web      string   `json:"web"`               // host:port or off
 	Gateway  string   `json:"gateway,omitempty"` // host:port or off

@@ -87,15 +87,15 @@ func (k *checker) checkEvidence(view *crdt.View, spec *appspec.Spec, e custody.E
 	processor := fmt.Sprintf("AMD %s (%v)", got.Family, got.Levels)
 	if got.Simulated {
 		k.Add(KindEvidence, Unprotected, "%s: a simulated processor says that it %s; its host can forge that", replica, what)
-	} else if err := k.checkByOwnPolicy(e, got); err != nil {
+	} else if err := k.checkByDefaults(e, got); err != nil {
 		k.Add(KindEvidence, Weak, "%s: an %s attests that it %s, but this version of form would refuse that processor: %v", replica, processor, what, err)
 	} else {
 		k.Add(KindEvidence, OK, "%s: an %s attests that it %s", replica, processor, what)
 	}
 }
 
-// checkByOwnPolicy judges the hardware again, without the levels and the time that the owner has chosen.
-func (k *checker) checkByOwnPolicy(e custody.Evidence, got custody.Verified) error {
+// checkByDefaults judges the hardware again, without the levels and the time that the owner has chosen.
+func (k *checker) checkByDefaults(e custody.Evidence, got custody.Verified) error {
 	boot, err := custody.BootOf(got.Base, custody.CPUsOf(&got.Spec), false)
 	if err != nil {
 		return err

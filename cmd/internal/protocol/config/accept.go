@@ -8,7 +8,7 @@ import (
 	"github.com/formthefog/formation/crdt/stmt"
 )
 
-// Accept is the policy for whose instances may run on a node.
+// Accept says whose instances may run on a node.
 type Accept struct {
 	Any      bool       // all owners
 	Members  bool       // owners that the network admits, except public members

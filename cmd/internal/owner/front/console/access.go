@@ -57,7 +57,7 @@ func (c *Console) routeTable() map[string]endpoint {
 
 // checkAccess is the only handler of the server.
 func (c *Console) checkAccess(w http.ResponseWriter, r *http.Request) {
-	c.setPolicy(w.Header())
+	c.setSecurityHeaders(w.Header())
 	e, exists := c.table[r.URL.Path]
 	switch {
 	case r.Host != c.host: // another name that resolves to this machine
@@ -121,7 +121,7 @@ func secretOf(r *http.Request) string {
 	return secret
 }
 
-func (c *Console) setPolicy(h http.Header) {
+func (c *Console) setSecurityHeaders(h http.Header) {
 	h.Set("Content-Security-Policy", strings.Join([]string{
 		"default-src 'none'", "script-src 'self' '" + c.files.ImportMapHash() + "'", "style-src 'self'", "img-src 'self'",
 		"connect-src 'self'", "base-uri 'none'", "form-action 'none'", "frame-ancestors 'none'", "require-trusted-types-for 'script'", "trusted-types 'none'",

@@ -12,7 +12,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/owner/front/console/route"
 )
 
-// countedSwarm counts the calls that have passed the guard, and runs none.
+// countedSwarm counts the calls that have passed the check of access, and runs none.
 type countedSwarm struct{ calls atomic.Int32 }
 
 func (s *countedSwarm) Use(context.Context, func(*client.Client) error) error {

@@ -38,7 +38,7 @@ type call struct {
 	out     outcome
 	err     error
 
-	// calls.mu guards the rest.
+	// calls.mu protects the rest.
 	ended             time.Time
 	requests, waiting int
 	isKept            bool // it counts against maxKeptCalls

@@ -23,7 +23,7 @@ type DockerBuild struct {
 	Target  string            // the stage to build; "" means the last
 	Args    map[string]string // values of ARG
 	Secrets map[string][]byte // by ID
-	Pull    image.PullPolicy
+	Pull    image.PullMode
 	NoCache bool
 	Verbose bool
 }

@@ -82,7 +82,7 @@ func (p *Packer) Draft(ctx context.Context, r Request) (d Draft, err error) {
 	if err := r.refuseUnused(r.Source, false, false); err != nil {
 		return d, err
 	}
-	if _, err := readPullPolicy(r.Pull, image.PullNever); err != nil {
+	if _, err := readPullMode(r.Pull, image.PullNever); err != nil {
 		return d, err
 	}
 	if r.Site.Platform != "" {

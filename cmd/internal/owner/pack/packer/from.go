@@ -91,12 +91,12 @@ func (p *Packer) resolveFrom(ctx context.Context, in *buildInput) (base string, 
 
 // pullUnlessBase pulls an image from Docker Hub's library. It returns nil if the name belongs to a
 // local base or to a base from a trusted publisher.
-func (p *Packer) pullUnlessBase(ctx context.Context, name string, policy image.PullPolicy) (*image.Image, error) {
+func (p *Packer) pullUnlessBase(ctx context.Context, name string, mode image.PullMode) (*image.Image, error) {
 	if p.rebuilt != nil { // the pack tells what the name meant to its author
 		if p.rebuilt.Run.Image == "" {
 			return nil, nil
 		}
-		return p.PullImage(ctx, name, policy)
+		return p.PullImage(ctx, name, mode)
 	}
 	names := slices.Compact([]string{formfile.BaseFor(name, p.arch()), name})
 	for _, base := range names {
@@ -110,7 +110,7 @@ func (p *Packer) pullUnlessBase(ctx context.Context, name string, policy image.P
 			return nil, nil
 		}
 	}
-	img, err := p.PullImage(ctx, name, policy)
+	img, err := p.PullImage(ctx, name, mode)
 	if why, _, code := p.Swarm.Explain(swarmErr); err == nil && code != api.ExitNotFound {
 		progress.Warn(ctx, KindSource, "FROM %s is treated as an image, not as a base: %s\nhint: if you mean a base: {form base import %s}", name, why, name)
 	}

@@ -94,24 +94,24 @@ func (p *Packer) importImage(ctx context.Context, title string, read func(*image
 }
 
 // pullIfReachable is the default for an image that is shipped as it is. Unlike image.PullAlways, it works offline.
-const pullIfReachable image.PullPolicy = "if-reachable"
+const pullIfReachable image.PullMode = "if-reachable"
 
 // PullImage imports an image of a registry. Its error has an exit code and hints.
-func (p *Packer) PullImage(ctx context.Context, ref string, policy image.PullPolicy) (*image.Image, error) {
+func (p *Packer) PullImage(ctx context.Context, ref string, mode image.PullMode) (*image.Image, error) {
 	if pinned, name := p.recordedImage(ref); pinned != "" {
-		img, err := p.pullImage(ctx, pinned, policy)
+		img, err := p.pullImage(ctx, pinned, mode)
 		if err == nil {
 			img.Name = name
 		}
 		return img, err
 	}
-	return p.pullImage(ctx, ref, policy)
+	return p.pullImage(ctx, ref, mode)
 }
 
-func (p *Packer) pullImage(ctx context.Context, ref string, policy image.PullPolicy) (*image.Image, error) {
+func (p *Packer) pullImage(ctx context.Context, ref string, mode image.PullMode) (*image.Image, error) {
 	img, err := p.importImage(ctx, "pulling "+ref, func(im *image.Importer) (*image.Image, error) {
-		if policy != pullIfReachable {
-			return im.Pull(ctx, ref, policy)
+		if mode != pullIfReachable {
+			return im.Pull(ctx, ref, mode)
 		}
 		img, err := im.Pull(ctx, ref, image.PullAlways)
 		if _, refused := errors.AsType[*image.InsecureError](err); refused || !errors.Is(err, image.ErrUnreachable) {
@@ -124,10 +124,10 @@ func (p *Packer) pullImage(ctx context.Context, ref string, policy image.PullPol
 		progress.Warn(ctx, KindImage, "%v; using the copy that was pulled earlier", err)
 		return known, nil
 	})
-	return img, explainPull(err, ref, policy)
+	return img, explainPull(err, ref, mode)
 }
 
-func explainPull(err error, ref string, policy image.PullPolicy) error {
+func explainPull(err error, ref string, mode image.PullMode) error {
 	login := "docker login"
 	if named, err := reference.ParseNormalizedNamed(ref); err == nil {
 		login += " " + reference.Domain(named)
@@ -146,7 +146,7 @@ func explainPull(err error, ref string, policy image.PullPolicy) error {
 		return explained.Hint(trust, InsecureVariable, phrase.ShellWord(e.Host))
 	}
 	switch {
-	case errors.Is(err, image.ErrNotFound) && policy == image.PullNever:
+	case errors.Is(err, image.ErrNotFound) && mode == image.PullNever:
 		return usererr.Errorf(api.ExitNotFound, "%w", err).Hint("to pull it from the registry, add --pull missing")
 	case errors.Is(err, image.ErrNotFound):
 		return usererr.Errorf(api.ExitNotFound, "%w", err).Hint("check the name and the tag").

@@ -49,7 +49,7 @@ type buildInput struct {
 	source       packSource
 	site         Site
 	name         string // of an image's pack; "" means the source's default name
-	pull         image.PullPolicy
+	pull         image.PullMode
 	target       string
 	args         map[string]string
 	secrets      map[string][]byte
@@ -103,7 +103,7 @@ func readContext(r Request) (in buildInput, err error) {
 	}
 	in.site = r.Site
 	in.site.Confidential = r.Site.Confidential || r.Overrides.Has("confidential") || in.file != nil && in.file.Confidential != ""
-	if in.pull, err = readPullPolicy(r.Pull, in.pull); err != nil {
+	if in.pull, err = readPullMode(r.Pull, in.pull); err != nil {
 		return in, err
 	}
 	if in.args, err = readBuildArgs(r.BuildArgs, r.Env); err != nil {
@@ -149,15 +149,15 @@ func (in *buildInput) loadFormfile() (err error) {
 	return err
 }
 
-func readPullPolicy(flag string, otherwise image.PullPolicy) (image.PullPolicy, error) {
+func readPullMode(flag string, otherwise image.PullMode) (image.PullMode, error) {
 	if flag == "" {
 		return otherwise, nil
 	}
-	policy := image.PullPolicy(flag)
-	if !slices.Contains([]image.PullPolicy{image.PullAlways, image.PullMissing, image.PullNever}, policy) {
+	mode := image.PullMode(flag)
+	if !slices.Contains([]image.PullMode{image.PullAlways, image.PullMissing, image.PullNever}, mode) {
 		return "", usererr.Errorf(api.ExitUsage, "--pull: %q is not always, missing or never", flag).Hint("to look for a newer image: --pull always")
 	}
-	return policy, nil
+	return mode, nil
 }
 
 // readBuildArgs parses --build-arg. As in Docker, a bare name that is not set in the environment

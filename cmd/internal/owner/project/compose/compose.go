@@ -104,7 +104,7 @@ type Service struct {
 	// Domains are the own DNS names that lead to it.
 	Domains []domain.Rule `json:"domains,omitempty"`
 
-	Pull    image.PullPolicy  `json:"-"`
+	Pull    image.PullMode    `json:"-"`
 	Attach  bool              `json:"-"` // form up shows its output
 	Secrets map[string][]byte `json:"-"` // files, by the name of the secret
 	// HasCompleted is set by a plan if the service stays in its shared VM without running again.

@@ -238,19 +238,19 @@ func (t *translator) translateDependencies(s *Service) {
 }
 
 func (t *translator) translateRestart(s *Service) {
-	policy, at := s.config.Restart, s.key("restart")
+	restart, at := s.config.Restart, s.key("restart")
 	if d := s.config.Deploy; d != nil && d.RestartPolicy != nil {
-		policy, at = cmp.Or(d.RestartPolicy.Condition, "any"), s.key("deploy", "restart_policy", "condition")
+		restart, at = cmp.Or(d.RestartPolicy.Condition, "any"), s.key("deploy", "restart_policy", "condition")
 	}
 	s.Restart = "on-failure"
 	switch {
-	case policy == "no" || policy == "none" || policy == "" && s.Job:
+	case restart == "no" || restart == "none" || restart == "" && s.Job:
 		s.Restart = "never" // a migration that failed half-way must not repeat automatically
-	case policy == "" || policy == "on-failure":
-	case strings.HasPrefix(policy, "on-failure:"):
+	case restart == "" || restart == "on-failure":
+	case strings.HasPrefix(restart, "on-failure:"):
 		t.addFinding(Note, at, "runs as on-failure: the program starts again until it exits with code 0")
-	case policy != "always" && policy != "unless-stopped" && policy != "any":
-		t.addFinding(Refusal, at, "%q is unknown; use no, always, on-failure or unless-stopped", policy)
+	case restart != "always" && restart != "unless-stopped" && restart != "any":
+		t.addFinding(Refusal, at, "%q is unknown; use no, always, on-failure or unless-stopped", restart)
 	case s.Job:
 		t.addFinding(Note, at, "runs as on-failure, because another service waits for it to complete")
 	default:

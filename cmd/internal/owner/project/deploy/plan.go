@@ -38,7 +38,7 @@ import (
 type UpRequest struct {
 	Project       *compose.Project // from Load
 	SecretFiles   []string         // besides the project's; see packer.Packer.WithSecretFiles
-	Pull          image.PullPolicy // "" means the policy of each service
+	Pull          image.PullMode   // "" means the pull_policy of each service
 	NoCache       bool
 	Platform      string        // as in packer.Site
 	Recreate      bool          // restart the services even if they are unchanged
