@@ -41,7 +41,7 @@ func failureOf(err error) *failure {
 	return f
 }
 
-func (f *failure) Error() string { return printable(f.Text) }
+func (f *failure) Error() string { return dropControls(f.Text) }
 
 func (f *failure) Unwrap() (all []error) {
 	if f.Step != nil {
@@ -61,8 +61,8 @@ func (f *failure) Unwrap() (all []error) {
 	return all
 }
 
-// printable removes the control characters of a builder's text, except line feeds and tabs.
-func printable(text string) string {
+// dropControls removes the control characters of a builder's text, except line feeds and tabs.
+func dropControls(text string) string {
 	return strings.Map(func(r rune) rune {
 		if unicode.IsControl(r) && r != '\n' && r != '\t' {
 			return -1

@@ -80,7 +80,7 @@ func startBuilder(ctx context.Context, m *Machine, program string) (_ *link, err
 		argv := []string{"/bin/sh", "-c", startScript, "builder", m.Dir, fmt.Sprintf("%x", []byte(id.SHA256)), fmt.Sprint(m.ThrowAway)}
 		err := cmp.Or(m.Run(runCtx, argv, stdin, stdout, &said), io.ErrUnexpectedEOF)
 		// Not wrapped: nobody may take it for the end of a file.
-		err = errors.New(strings.TrimSpace(fmt.Sprintf("the builder has stopped: %v\n%s", err, printable(said.String()))))
+		err = errors.New(strings.TrimSpace(fmt.Sprintf("the builder has stopped: %v\n%s", err, dropControls(said.String()))))
 		stdout.CloseWithError(err)
 		stdin.CloseWithError(err)
 	}()
@@ -162,11 +162,11 @@ func readReply(ctx context.Context, in *bufio.Reader, reporter build.Reporter) (
 		case r.Failure != nil:
 			return r, r.Failure
 		case r.Note != "":
-			progress.Note(ctx, KindTransfer, "%.200s", printable(r.Note))
+			progress.Note(ctx, KindTransfer, "%.200s", dropControls(r.Note))
 		case r.Step == nil:
 			return r, nil
 		case r.Done == nil:
-			r.Step.Text = printable(r.Step.Text)
+			r.Step.Text = dropControls(r.Step.Text)
 			reporter.StepStarted(*r.Step)
 		default:
 			reporter.StepDone(*r.Step, *r.Done)

@@ -139,7 +139,7 @@ func (o *outcome) check() error {
 	}
 	for _, texts := range [][]string{b.Warnings, b.LayerSteps} {
 		for i := range texts {
-			texts[i] = printable(texts[i])
+			texts[i] = dropControls(texts[i])
 		}
 	}
 	return nil
