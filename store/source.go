@@ -125,7 +125,8 @@ func (o *carWriter) writePackagesNode(p keptImage) error {
 // notePackages remembers a block of a CAR file if it is a node of packages.
 func (x *carIndex) notePackages(c cid.Cid, data []byte) {
 	var w wirePackages
-	if c.Type() == cid.DagCBOR && len(x.packages) < maxInstalls && decodeNode(data, MaxSignature, &w) == nil && w.Kind == kindPackages && w.Version == rootnode.Version {
+	isDecoded := c.Type() == cid.DagCBOR && len(x.packages) < maxInstalls && decodeNode(data, MaxSignature, &w) == nil
+	if isDecoded && w.Kind == kindPackages && w.Version == rootnode.Version {
 		x.packages = append(x.packages, keptImage{w.Install, w.Image})
 	}
 }

@@ -68,7 +68,8 @@ func (a *app) runInviteRm(ctx context.Context, c *client.Client, name string, me
 		return err
 	}
 	if p.Removes > 0 {
-		if ok, err := a.confirmLoss(ctx, p.Emptied, fmt.Sprintf("Revoke the ticket, and remove %s?", phrase.Count(p.Removes, "member")), "Revoke", "Keep", yes); err != nil || !ok {
+		question := fmt.Sprintf("Revoke the ticket, and remove %s?", phrase.Count(p.Removes, "member"))
+		if ok, err := a.confirmLoss(ctx, p.Emptied, question, "Revoke", "Keep", yes); err != nil || !ok {
 			return err
 		}
 	}

@@ -6,7 +6,6 @@ import (
 	"fmt"
 	"io"
 	"os"
-	"slices"
 	"strings"
 	"time"
 
@@ -212,7 +211,7 @@ func (a *app) runRestore(cmd *cobra.Command, file string, o restoreOptions) erro
 		}
 		defer f.Close()
 		in = f
-	} else if o.secrets.sitePassword == "-" || slices.ContainsFunc(slices.Concat(o.secrets.files, o.secrets.vars), func(s string) bool { return !strings.Contains(s, "=") }) {
+	} else if o.secrets.readsStdin() {
 		return usererr.Errorf(api.ExitUsage, "standard input cannot carry both the backup and a secret").Hint("read the secret from a file, as in --secret token=token.txt")
 	}
 	key, err := a.openKeyForBackups()

@@ -42,6 +42,11 @@ func (o secretFlags) listFiles() []string {
 	return files
 }
 
+// readsStdin reports whether a secret comes from standard input.
+func (o secretFlags) readsStdin() bool {
+	return o.sitePassword == "-" || slices.ContainsFunc(slices.Concat(o.files, o.vars), func(s string) bool { return !strings.Contains(s, "=") })
+}
+
 // readSecrets validates all names, and then reads the values.
 func (a *app) readSecrets(o secretFlags) ([]edit.Secret, error) {
 	var out []edit.Secret

@@ -69,7 +69,8 @@ func (a *app) runUpdate(ctx context.Context, instance string, pack []string, o s
 		return err
 	}
 	r.SealVariables = o.sealsVariables
-	inSpec := !r.Grant.IsZero() || r.SealVariables || slices.ContainsFunc([]string{"replicas", "replicate", "env", "label", "region", "voters", "ssh-key", "on", "egress", "isolated", "lifetime", "sleep", "network", "private"}, o.given)
+	specFlags := []string{"replicas", "replicate", "env", "label", "region", "voters", "ssh-key", "on", "egress", "isolated", "lifetime", "sleep", "network", "private"}
+	inSpec := !r.Grant.IsZero() || r.SealVariables || slices.ContainsFunc(specFlags, o.given)
 	switch isChange := !inPlace || inPack || inSpec || o.given("domain"); {
 	case isChange && o.given("recreate"):
 		return usererr.Errorf(api.ExitUsage, "--recreate takes no pack and no setting").Hint("to give a new pack empty disks, use --new-disk")

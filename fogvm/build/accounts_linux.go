@@ -51,7 +51,8 @@ func isCreatedByGuest[T any](name string, later, now map[string]T) bool {
 func (b *builder) checkUser(user string, pos formfile.Pos, img, add accounts) error {
 	_, _, err := img.resolveOwner("USER ", user, add)
 	unknown := (*unknownOwner)(nil)
-	if !errors.As(err, &unknown) || unknown.group && slices.ContainsFunc(b.File.Users, func(u formfile.User) bool { return slices.Contains(u.Groups, unknown.name) }) {
+	declaresGroup := func(u formfile.User) bool { return slices.Contains(u.Groups, unknown.name) }
+	if !errors.As(err, &unknown) || unknown.group && slices.ContainsFunc(b.File.Users, declaresGroup) {
 		return nil
 	}
 	return &ContextError{b.File.Source, pos, err.Error() + b.missingOwnerHint(user, unknown.group, pos.Line, "USER")}

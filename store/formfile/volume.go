@@ -92,7 +92,8 @@ func (p *parser) checkVolumes() {
 	}
 	pos := cmp.Or(p.seen["VOLUME"], p.file.FromPos)
 	for _, c := range containerVolumes {
-		if p.image != nil || !slices.ContainsFunc(p.file.Volumes, func(v run.Volume) bool { return v.Path == c.image }) || !p.installsPackage(c.software) || p.mentionsPath(c.image) {
+		hasVolume := slices.ContainsFunc(p.file.Volumes, func(v run.Volume) bool { return v.Path == c.image })
+		if p.image != nil || !hasVolume || !p.installsPackage(c.software) || p.mentionsPath(c.image) {
 			continue
 		}
 		p.warnf(pos, "the container image of %s keeps its data in %s, but the Debian package uses %s: write VOLUME %s, or the data is outside the volume", c.software, c.image, c.debian, c.debian)

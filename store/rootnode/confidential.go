@@ -73,7 +73,6 @@ const maxCommandLine = 1900
 
 func (b *Base) validateRuntime() error {
 	r := b.Runtime
-	isUnprintable := func(c rune) bool { return c < ' ' || c > '~' }
 	switch {
 	case r == nil && b.Firmware.Root.Defined():
 		return corruptf("only a confidential base has firmware")
@@ -83,10 +82,15 @@ func (b *Base) validateRuntime() error {
 		return corruptf("a confidential base needs firmware and an initramfs")
 	case len(b.Modules.Verity) == 0 || len(b.Rootfs.Verity) == 0:
 		return corruptf("a confidential base needs dm-verity roots of its modules and its root file system")
-	case r.CommandLine == "" || len(r.CommandLine) > maxCommandLine || strings.ContainsFunc(r.CommandLine, isUnprintable) || strings.Contains(r.CommandLine, TEEVariable):
+	case !isValidCommandLine(r.CommandLine):
 		return corruptf("kernel command line %.80q", r.CommandLine)
 	case len(r.Agent) != sha256.Size || len(r.Firmware.Digest) != sha512.Size384:
 		return corruptf("agent hash of %d bytes, firmware digest of %d bytes", len(r.Agent), len(r.Firmware.Digest))
 	}
 	return nil
+}
+
+func isValidCommandLine(line string) bool {
+	isUnprintable := func(c rune) bool { return c < ' ' || c > '~' }
+	return line != "" && len(line) <= maxCommandLine && !strings.ContainsFunc(line, isUnprintable) && !strings.Contains(line, TEEVariable)
 }

@@ -77,7 +77,8 @@ func (im *Importer) resolveManifest(ctx context.Context, src blobSource, data []
 }
 
 func isAttestation(d v1.Descriptor) bool {
-	return d.Annotations["vnd.docker.reference.type"] != "" || d.Annotations["io.containerd.manifest.subject"] != "" || d.Platform != nil && d.Platform.OS == "unknown"
+	hasSubject := d.Annotations["vnd.docker.reference.type"] != "" || d.Annotations["io.containerd.manifest.subject"] != ""
+	return hasSubject || d.Platform != nil && d.Platform.OS == "unknown"
 }
 
 // choosePlatform prefers the lowest variant of an architecture, which every node can run.

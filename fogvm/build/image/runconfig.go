@@ -234,7 +234,8 @@ func (t *translation) setHealth(c *dockerspec.DockerOCIImageConfig) {
 		}
 		argv = slices.Concat(shell, argv)
 	}
-	if text := strings.Join(argv, " "); h.Test[0] != "CMD" && h.Test[0] != "CMD-SHELL" || len(h.Test) == 1 || len(text) > formfile.MaxValueBytes || strings.ContainsRune(text, 0) {
+	hasCommand := (h.Test[0] == "CMD" || h.Test[0] == "CMD-SHELL") && len(h.Test) > 1
+	if text := strings.Join(argv, " "); !hasCommand || len(text) > formfile.MaxValueBytes || strings.ContainsRune(text, 0) {
 		t.addNote("left out HEALTHCHECK: it needs CMD or CMD-SHELL and a command of at most %d bytes", formfile.MaxValueBytes)
 		return
 	}

@@ -76,7 +76,7 @@ func decompressStream(r io.Reader) (io.ReadCloser, error) {
 			return nil, err
 		}
 		return unpacked, nil
-	case bytes.HasPrefix(head, []byte("\x28\xb5\x2f\xfd")), len(head) > 3 && head[0]>>4 == 5 && string(head[1:4]) == "\x2a\x4d\x18": // a frame, or a skippable frame
+	case bytes.HasPrefix(head, []byte("\x28\xb5\x2f\xfd")), isSkippableZstdFrame(head):
 		unpacked, err := zstd.NewReader(buffered, zstd.WithDecoderConcurrency(1), zstd.WithDecoderMaxWindow(128<<20))
 		if err != nil {
 			return nil, err
@@ -86,4 +86,8 @@ func decompressStream(r io.Reader) (io.ReadCloser, error) {
 		return nil, invalidf("it is compressed with xz or bzip2; decompress it first, or use gzip or zstd")
 	}
 	return io.NopCloser(buffered), nil
+}
+
+func isSkippableZstdFrame(head []byte) bool {
+	return len(head) > 3 && head[0]>>4 == 5 && string(head[1:4]) == "\x2a\x4d\x18"
 }

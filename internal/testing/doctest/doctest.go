@@ -154,8 +154,11 @@ func Resolve(root *cobra.Command, args []string, kind Kind) error {
 	cmd.InitDefaultHelpFlag()
 	if kind == Block {
 		err = cmd.ParseFlags(args)
-	} else if err = cmd.Flags().ParseAll(args, func(*pflag.Flag, string) error { return nil }); err != nil && strings.HasPrefix(err.Error(), "flag needs an argument") {
-		err = nil // a sentence may name a flag without its value
+	} else {
+		err = cmd.Flags().ParseAll(args, func(*pflag.Flag, string) error { return nil })
+		if err != nil && strings.HasPrefix(err.Error(), "flag needs an argument") {
+			err = nil // a sentence may name a flag without its value
+		}
 	}
 	// Below a group, a remaining word is usually an unknown verb.
 	if args = cmd.Flags().Args(); err == nil && (kind == Block && !cmd.Flags().Changed("help") || cmd.HasSubCommands() && len(args) > 0) {

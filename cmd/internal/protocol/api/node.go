@@ -175,7 +175,9 @@ const StateLabel = "formd.state"
 // or a lower protocol number.
 func withoutDetails(n crdt.Node) crdt.Node {
 	isOlder := place.ProtocolIn(n.Labels) < nodelabel.Protocol
-	if n.Addrs, n.Holds, n.Operators = nil, nil, nil; !isOlder && !nodelabel.Unwritable(n.Labels) && !nodelabel.IsShortOfMemory(n.Labels) && !nodelabel.IsWitness(n.Labels) && n.Labels[StateLabel] == "" {
+	hasTrouble := nodelabel.Unwritable(n.Labels) || nodelabel.IsShortOfMemory(n.Labels) || n.Labels[StateLabel] != ""
+	n.Addrs, n.Holds, n.Operators = nil, nil, nil
+	if !isOlder && !hasTrouble && !nodelabel.IsWitness(n.Labels) {
 		n.Labels = nil
 	}
 	return n

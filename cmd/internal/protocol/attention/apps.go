@@ -143,7 +143,8 @@ func ofSettings(i api.Instance, names crdt.NodeNames) (found []Finding) {
 	if plain := listPlainValues(i); len(plain) > 0 {
 		found = append(found, OfApp(Warning, PlainVariables, i, fmt.Sprintf("every member of the network can read these values of %s: %s", i.Name, strings.Join(plain, ", "))))
 	}
-	if project := i.Spec.Env[appinfo.ProjectVariable]; project != "" && reach.HasFormerDefault(i.Spec.Networks) && !i.Spec.Fence.Isolated && i.Spec.Labels[nodelabel.Tasks] == "" {
+	isOpen := reach.HasFormerDefault(i.Spec.Networks) && !i.Spec.Fence.Isolated
+	if project := i.Spec.Env[appinfo.ProjectVariable]; project != "" && isOpen && i.Spec.Labels[nodelabel.Tasks] == "" {
 		found = append(found, OfApp(Notice, OpenProject, i, fmt.Sprintf("your instances outside the project %s can reach every port of %s", project, i.Name)))
 	}
 	if i.NewerKernel != "" {

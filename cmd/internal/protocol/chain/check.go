@@ -70,7 +70,8 @@ func Check(c *Chain, want Expected) *Report {
 	}
 	k.checkSite(&spec)
 	k.checkClaims(&spec, view.Claims(spec.ID))
-	if !k.fails("stray evidence", len(c.Evidence) > 0 || len(c.Booted) > 0 || c.Site != nil, KindEvidence, "%s is not confidential, so no evidence can be its own", spec.Name) {
+	hasEvidence := len(c.Evidence) > 0 || len(c.Booted) > 0 || c.Site != nil
+	if !k.fails("stray evidence", hasEvidence, KindEvidence, "%s is not confidential, so no evidence can be its own", spec.Name) {
 		k.Add(KindEvidence, Unchecked, "none: no processor attests to what the nodes say")
 	}
 	return k.Report
@@ -119,7 +120,8 @@ func (k *checker) checkSite(spec *appspec.Spec) {
 	_, rest, _ := strings.Cut(site, ".")
 	label, _, _ := strings.Cut(rest, ".")
 	_, namesOwner := names.ParseLabel(label)
-	if !k.fails("site", namesOwner && !names.IsSiteOf(site, spec.Name, spec.Owner), KindSite, "%s serves the chain of another instance, %s.%s", site, spec.Name, names.Label(spec.Owner)) {
+	isOfAnother := namesOwner && !names.IsSiteOf(site, spec.Name, spec.Owner)
+	if !k.fails("site", isOfAnother, KindSite, "%s serves the chain of another instance, %s.%s", site, spec.Name, names.Label(spec.Owner)) {
 		k.Add(KindSite, Unchecked, "%s serves this chain; nothing proves that its pages come from this instance", site)
 	}
 }

@@ -48,7 +48,8 @@ func (k *checker) checkConfidential(c *Chain, view *crdt.View, spec *appspec.Spe
 	}
 	for _, e := range c.Evidence {
 		isClaimed := slices.ContainsFunc(claims, func(claim crdt.Claim) bool { return isEvidenceOf(claim, e) })
-		if !k.fails("evidence without claim", !isClaimed && !isFromGuest, KindEvidence, "replica %d: node %s has no claim that fits the evidence", e.Launch.Slot, e.Node) {
+		isStray := !isClaimed && !isFromGuest
+		if !k.fails("evidence without claim", isStray, KindEvidence, "replica %d: node %s has no claim that fits the evidence", e.Launch.Slot, e.Node) {
 			k.checkEvidence(view, spec, e, c.Booted)
 		}
 	}
@@ -115,7 +116,9 @@ func (k *checker) checkGrant(g *appspec.Grant) {
 		levels := attest.Levels(g.Firmware[family])
 		text := fmt.Sprintf("%.20q from %v", family, levels)
 		accepted = append(accepted, text)
-		if own, known := attest.DefaultFirmware()[family]; !known || levels.Boot < own.Boot || levels.TEE < own.TEE || levels.SNP < own.SNP || levels.Microcode < own.Microcode {
+		own, known := attest.DefaultFirmware()[family]
+		isLower := levels.Boot < own.Boot || levels.TEE < own.TEE || levels.SNP < own.SNP || levels.Microcode < own.Microcode
+		if !known || isLower {
 			lax = append(lax, text)
 		}
 	}

@@ -112,7 +112,10 @@ func (r Rules) setBudget(ctx context.Context, key stmt.Key, req api.AdmitRequest
 	if err := r.requireKey("change a budget"); err != nil {
 		return err
 	}
-	if v := r.State.View(); req.Role != "" || req.Fence != nil || req.Quota != (api.Quota{}) || key == v.Root() || key == r.Node || key == r.Founder || !v.Public() {
+	v := r.State.View()
+	asksMore := req.Role != "" || req.Fence != nil || req.Quota != (api.Quota{})
+	isOwnKey := key == v.Root() || key == r.Node || key == r.Founder
+	if asksMore || isOwnKey || !v.Public() {
 		return api.Problemf(api.ExitUsage, "a request with a budget has no role, fence or quota, and is about a member of a public network other than the root key and its holder")
 	}
 	if budget := *req.Budget; budget != 0 {

@@ -30,10 +30,11 @@ type Hook struct{ url, host string }
 func Parse(text string) (Hook, error) {
 	text = strings.TrimSpace(text)
 	u, err := url.Parse(text)
+	isPlainASCII := !strings.ContainsFunc(text, func(r rune) bool { return r <= ' ' || r > '~' })
 	switch {
 	case len(text) > MaxURL:
 		return Hook{}, fmt.Errorf("the URL has more than %d bytes", MaxURL)
-	case err != nil || u.Scheme != "https" && u.Scheme != "http" || u.Hostname() == "" || strings.ContainsFunc(text, func(r rune) bool { return r <= ' ' || r > '~' }):
+	case err != nil || u.Scheme != "https" && u.Scheme != "http" || u.Hostname() == "" || !isPlainASCII:
 		return Hook{}, errors.New("the URL must be https://HOST/PATH or http://HOST/PATH, in ASCII and without spaces")
 	}
 	return Hook{text, u.Scheme + "://" + u.Host}, nil

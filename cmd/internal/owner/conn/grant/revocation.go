@@ -33,7 +33,9 @@ func Refresh(g *appspec.Grant, now time.Time, offered [][]byte, vendor hardware.
 			continue // a chip's certificate
 		}
 		at := slices.IndexFunc(lists, func(l *x509.RevocationList) bool { return l.Issuer.String() == list.Issuer.String() })
-		if _, isAccepted := g.Firmware[familyOf(list)]; at < 0 && (isAccepted || slices.ContainsFunc(g.RevocationLists, func(own []byte) bool { return slices.Equal(own, der) })) {
+		_, isAccepted := g.Firmware[familyOf(list)]
+		isGranted := slices.ContainsFunc(g.RevocationLists, func(own []byte) bool { return slices.Equal(own, der) })
+		if at < 0 && (isAccepted || isGranted) {
 			lists = append(lists, list)
 		} else if at >= 0 && list.ThisUpdate.After(lists[at].ThisUpdate) {
 			lists[at] = list

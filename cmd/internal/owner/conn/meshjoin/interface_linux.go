@@ -190,7 +190,8 @@ func (n *meshInterface) publish(ctx context.Context, asked bool) error {
 		others, err := Running()
 		others = slices.DeleteFunc(others, func(o Status) bool { return o.NoDNS || o.Zone != n.Zone || o.Interface == n.Interface })
 		s.Names, s.Withheld, s.Yielded = shareNames(n.fullNames(zone, !n.noIPv6), others)
-		n.resolver.sync(ctx, hostsLines(s.Names, s.Withheld), len(s.Yielded) > 0 || slices.ContainsFunc(others, func(o Status) bool { return o.Interface < n.Interface }))
+		followsAnother := slices.ContainsFunc(others, func(o Status) bool { return o.Interface < n.Interface })
+		n.resolver.sync(ctx, hostsLines(s.Names, s.Withheld), len(s.Yielded) > 0 || followsAnother)
 		s.Resolver, s.ResolverProblem = n.resolver.by, n.resolver.problem
 		failed = errors.Join(err, markedFile(KnownHosts).Set(n.Interface, knownHostsLines(s.Names, peers)))
 	}

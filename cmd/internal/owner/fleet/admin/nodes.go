@@ -66,7 +66,9 @@ func PlanForget(ctx context.Context, c *client.Client, r ForgetRequest) (p Forge
 // warnOfLastVoters tells if the removal of a node leaves too few for automatic takeovers.
 func warnOfLastVoters(ctx context.Context, c *client.Client, node stmt.Key) error {
 	nodes, err := c.API().BriefNodes(ctx)
-	if len(nodes) == 3 && slices.ContainsFunc(nodes, func(n api.Node) bool { return n.Key == node }) && slices.ContainsFunc(nodes, func(n api.Node) bool { return n.Copies > 0 }) {
+	isListed := slices.ContainsFunc(nodes, func(n api.Node) bool { return n.Key == node })
+	hasCopies := slices.ContainsFunc(nodes, func(n api.Node) bool { return n.Copies > 0 })
+	if len(nodes) == 3 && isListed && hasCopies {
 		progress.Warn(ctx, client.KindCopies, "with the two nodes that are left, a takeover needs its owner\nhint: any small third machine can vote: {form node add USER@HOST --witness}")
 	}
 	return err

@@ -197,10 +197,12 @@ func matchVouchedNode(vouches appspec.Vouches, word string) (api.Node, error) {
 func findStranded(ctx context.Context, c *client.Client, by, node stmt.Key) (had []appspec.DocID, err error) {
 	all, err := c.API().Instances(ctx, nil)
 	for _, i := range all {
-		if !slices.Contains(i.Spec.Operators, by) || slices.Contains(i.Spec.Operators, node) || !slices.ContainsFunc(i.Replicas, func(r api.Replica) bool { return r.Node == node }) {
+		needsVouch := slices.Contains(i.Spec.Operators, by) && !slices.Contains(i.Spec.Operators, node)
+		if !needsVouch || !slices.ContainsFunc(i.Replicas, func(r api.Replica) bool { return r.Node == node }) {
 			continue
 		}
-		if id, err := appspec.ParseDocID(i.ID); err == nil && (i.HasCopies() || plan.KeepsData(i.Spec.Labels, i.Spec.Env) || slices.ContainsFunc(i.Replicas, appinfo.HasWrittenData)) {
+		hasData := i.HasCopies() || plan.KeepsData(i.Spec.Labels, i.Spec.Env) || slices.ContainsFunc(i.Replicas, appinfo.HasWrittenData)
+		if id, err := appspec.ParseDocID(i.ID); err == nil && hasData {
 			had = append(had, id)
 		}
 	}

@@ -60,7 +60,8 @@ func rankNodes(owner stmt.Key, isPublic bool, nodes []api.Node, instances []api.
 		for _, n := range nodes {
 			isAble[n.Key] = n.Live != "dead" || slices.Contains(present, n.Key)
 			// Any node can name an operator, so in a public network only the root's word counts.
-			if isOwn && (n.Operator == owner || !isPublic && slices.Contains(n.Operators, owner)) || !isOwn && trustsAll && nodelabel.Welcomes(n.Labels, &appspec.Spec{Owner: owner}) {
+			isOperated := n.Operator == owner || !isPublic && slices.Contains(n.Operators, owner)
+			if isOwn && isOperated || !isOwn && trustsAll && nodelabel.Welcomes(n.Labels, &appspec.Spec{Owner: owner}) {
 				ranked = append(ranked, n.Key)
 			}
 		}

@@ -175,7 +175,9 @@ func (w *weigher) canMove(s slotOf, eligible []api.Node) bool {
 		}
 		p, _ := s.instance.ProtectionOf(s.slot)
 		hasCopy := slices.ContainsFunc(p.Copies, func(c api.Copy) bool { return c.Node == n.Key })
-		return (n.FreeMemory == nil || *n.FreeMemory >= s.instance.Spec.MemoryBytes-s.instance.Spec.BorrowedBytes) && (hasCopy || n.FreeDisk == nil || *n.FreeDisk >= s.instance.Spec.DiskBytes)
+		hasMemory := n.FreeMemory == nil || *n.FreeMemory >= s.instance.Spec.MemoryBytes-s.instance.Spec.BorrowedBytes
+		hasDisk := hasCopy || n.FreeDisk == nil || *n.FreeDisk >= s.instance.Spec.DiskBytes
+		return hasMemory && hasDisk
 	})
 }
 

@@ -277,7 +277,8 @@ func blankSlots(ctx context.Context, c *client.Client, i api.Instance, survey cl
 // hasHiddenVolumes reports whether a removed replica's own node has volumes of it that its release does not use.
 func hasHiddenVolumes(i api.Instance, survey client.DiskSurvey, isRemoved func(slot int) bool) bool {
 	return slices.ContainsFunc(survey.Disks, func(d client.NodeDisk) bool {
-		return d.State == api.DiskVolumesLeft && isRemoved(d.Slot) && slices.ContainsFunc(i.Replicas, func(r api.Replica) bool { return r.Slot == d.Slot && r.Node == d.Node })
+		isOfReplica := slices.ContainsFunc(i.Replicas, func(r api.Replica) bool { return r.Slot == d.Slot && r.Node == d.Node })
+		return d.State == api.DiskVolumesLeft && isRemoved(d.Slot) && isOfReplica
 	})
 }
 

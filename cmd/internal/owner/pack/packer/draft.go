@@ -230,7 +230,8 @@ func (p *Packer) runBuild(ctx context.Context, in buildInput) (cid.Cid, error) {
 	var base cid.Cid
 	if from != in.file.From || in.generated && from == formfile.Debian13 { // no user has named the base
 		base, err = p.findCurrentBase(ctx, in.file.Confidential != "")
-		if older, _ := p.Store.Resolve(formfile.BaseFor(formfile.DefaultFrom, p.arch())); err == nil && base == older && from == in.file.From && in.file.Confidential == "" {
+		debian12, _ := p.Store.Resolve(formfile.BaseFor(formfile.DefaultFrom, p.arch()))
+		if err == nil && base == debian12 && from == in.file.From && in.file.Confidential == "" {
 			progress.Note(ctx, KindBase, "the server gets Debian 12, because no base of Debian 13 is available\nhint: to make one for later servers: {form base build --name %s}", formfile.Debian13)
 		}
 	} else {

@@ -114,7 +114,8 @@ func (p *Packer) pullUnlessBase(ctx context.Context, name string, mode image.Pul
 	if why, _, code := p.Swarm.Explain(swarmErr); err == nil && code != api.ExitNotFound {
 		progress.Warn(ctx, KindSource, "FROM %s is treated as an image, not as a base: %s\nhint: if you mean a base: {form base import %s}", name, why, name)
 	}
-	if err == nil || ctx.Err() != nil || errors.Is(err, image.ErrInvalid) || findNoBuilder(err) != nil || formfile.IsOfficialImage(name) && !strings.HasPrefix(name, "debian") {
+	namesImage := formfile.IsOfficialImage(name) && !strings.HasPrefix(name, "debian")
+	if err == nil || ctx.Err() != nil || errors.Is(err, image.ErrInvalid) || findNoBuilder(err) != nil || namesImage {
 		return img, err
 	}
 	err, pullErr := p.explainMissingBase(name, swarmErr, nil), err

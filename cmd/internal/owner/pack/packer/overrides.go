@@ -332,7 +332,9 @@ func (o Overrides) replaceCommand(cfg *rootnode.RunConfig) error {
 	case command < 0:
 		return nil
 	case label != "":
-		if json.Unmarshal([]byte(label), &words) != nil || len(words) == 3 && words[1] == "-c" && strings.HasSuffix(words[0], "sh") && !strings.Contains(words[2], "$@") {
+		err := json.Unmarshal([]byte(label), &words)
+		isScript := len(words) == 3 && words[1] == "-c" && strings.HasSuffix(words[0], "sh")
+		if err != nil || isScript && !strings.Contains(words[2], "$@") {
 			return usererr.Errorf(api.ExitUsage, "--command would have no effect: the image's ENTRYPOINT %.200s takes no arguments", label).
 				Hint("replace the ENTRYPOINT too: --entrypoint ''")
 		}

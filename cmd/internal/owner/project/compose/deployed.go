@@ -90,7 +90,8 @@ func (d Deployed) listStored(project string) (map[string]storedService, error) {
 		}
 		for _, m := range members {
 			name := run.ServiceInstance(project, m.Name)
-			s := storedService{instance: instance, run: m.Run, layers: m.Layers, secrets: secrets, isSealed: secrets == nil || err != nil, variables: map[string]string{}}
+			isSealed := secrets == nil || err != nil
+			s := storedService{instance: instance, run: m.Run, layers: m.Layers, secrets: secrets, isSealed: isSealed, variables: map[string]string{}}
 			for _, entry := range bundle {
 				if variable, value, _ := strings.Cut(entry, "="); !run.BelongsToFurtherService(variable) {
 					s.variables[variable] = value
@@ -184,7 +185,8 @@ func (t *translator) checkOverrides(s *Service) {
 	m := checkout.Mount{Local: t.details.WorkingDir, Secrets: map[string]bool{}} // their content does not matter
 	for n, f := range t.details.ConfigFiles {
 		m.Secrets[t.nameFile(f.Filename)] = n > 0
-		if n > 0 && f.Filename != "-" && slices.ContainsFunc(t.sources.parsed[f.Filename], func(d document) bool { return findPath(d.root, "services", s.Name) != nil }) {
+		hasService := func(d document) bool { return findPath(d.root, "services", s.Name) != nil }
+		if n > 0 && f.Filename != "-" && slices.ContainsFunc(t.sources.parsed[f.Filename], hasService) {
 			s.inputs.Overrides = append(s.inputs.Overrides, t.nameFile(f.Filename))
 		}
 	}
@@ -226,7 +228,9 @@ func (r *Release) addInputs() error {
 	if string(text) != "{}" || len(r.Variables) > 0 {
 		r.Run.Labels = append(r.Run.Labels, rootnode.EnvVar{Key: inputsLabel + s.Name, Value: string(text)})
 	}
-	r.needsInputs = s.stored.hasInputs || len(s.inputs.Unset)+len(s.inputs.Plain)+len(s.inputs.Overrides)+len(s.inputs.Files) > 0 || !s.stored.isSealed && !maps.Equal(s.stored.variables, r.Variables)
+	hasInputs := len(s.inputs.Unset)+len(s.inputs.Plain)+len(s.inputs.Overrides)+len(s.inputs.Files) > 0
+	changesVariables := !s.stored.isSealed && !maps.Equal(s.stored.variables, r.Variables)
+	r.needsInputs = s.stored.hasInputs || hasInputs || changesVariables
 	return err
 }
 

@@ -23,7 +23,8 @@ func (t *translator) translateFence(s *Service, values map[string]any) {
 		}
 	}
 	owner := t.findNetworkOwner(s)
-	s.isInternal = len(owner.Networks) > 0 && !slices.ContainsFunc(sortedKeys(owner.Networks), func(name string) bool { return !t.project.Networks[name].Internal })
+	hasWayOut := func(name string) bool { return !t.project.Networks[name].Internal }
+	s.isInternal = len(owner.Networks) > 0 && !slices.ContainsFunc(sortedKeys(owner.Networks), hasWayOut)
 }
 
 // CountInternal returns how many services of a result of ListInstances have only internal networks, and how many it has.

@@ -281,7 +281,9 @@ func (t *translator) recordVariables(s *Service) {
 		default:
 			s.inputs.Set[name] = ""
 			for _, one := range r.settings {
-				if _, refers := one.listVariables()[name]; refers && one.key == "environment" && reference.FindString(one.text) == one.text && s.variables[one.name] == value {
+				_, refers := one.listVariables()[name]
+				isWholeValue := refers && reference.FindString(one.text) == one.text
+				if isWholeValue && one.key == "environment" && s.variables[one.name] == value {
 					s.inputs.Set[name] = one.name
 				}
 			}
@@ -323,7 +325,9 @@ func (t *translator) keepEnvFile(s *Service, f types.EnvFile, now checkout.EnvFi
 	names, isRecorded := from.inputs.EnvFiles[file]
 	for _, instance := range sortedKeys(t.stored) { // a new service may share the file
 		other, r := t.stored[instance], t.findRaw(instance)
-		if theirs, ok := other.inputs.EnvFiles[file]; ok && !isRecorded && isMissing && len(other.inputs.EnvFiles) == 1 && (r == nil || !slices.ContainsFunc(theirs, r.defines)) {
+		theirs, ok := other.inputs.EnvFiles[file]
+		isOnlyFile := ok && len(other.inputs.EnvFiles) == 1
+		if isOnlyFile && !isRecorded && isMissing && (r == nil || !slices.ContainsFunc(theirs, r.defines)) {
 			from, names, isRecorded = other, theirs, true
 		}
 	}

@@ -231,7 +231,9 @@ func (r *Release) noteImagePorts(imageCommand []string, inImage []rootnode.Port)
 		}
 	}
 	command := s.config.Command
-	if len(command) == 0 && s.config.Entrypoint == nil || len(command) > 0 && (strings.HasPrefix(command[0], "-") || len(imageCommand) > 0 && command[0] == imageCommand[0]) {
+	isUnchanged := len(command) == 0 && s.config.Entrypoint == nil
+	keepsProgram := len(command) > 0 && (strings.HasPrefix(command[0], "-") || len(imageCommand) > 0 && command[0] == imageCommand[0])
+	if isUnchanged || keepsProgram {
 		for _, p := range inImage {
 			if p.Proto == "tcp" {
 				ports = append(ports, strconv.Itoa(p.Port))

@@ -266,7 +266,8 @@ func (t *translator) chooseInstance(services []string, tied map[string][]string)
 		}
 		settings, _ := c.Extensions[extension].(map[string]any)
 		rank := 0
-		for _, matters := range []bool{len(old.Services) > 0, slices.Contains(t.options.Public, name) || settings["public"] != nil, old.Image != "", len(c.Ports) > 0, len(c.Profiles) == 0} {
+		isPublic := slices.Contains(t.options.Public, name) || settings["public"] != nil
+		for _, matters := range []bool{len(old.Services) > 0, isPublic, old.Image != "", len(c.Ports) > 0, len(c.Profiles) == 0} {
 			rank *= 2
 			if matters {
 				rank++

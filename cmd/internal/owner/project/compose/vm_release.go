@@ -216,7 +216,9 @@ func (vm *SharedVM) describeService(p Part, parts []Part) rootnode.Service {
 
 // mountImageVolume adds a VOLUME of a service's image to cfg, unless something is mounted at its path.
 func (vm *SharedVM) mountImageVolume(cfg *rootnode.RunConfig, service string, v run.Volume, readOnly bool) {
-	if slices.ContainsFunc(cfg.Data.Views, func(o run.View) bool { return o.Path == v.Path }) || slices.ContainsFunc(cfg.Mounts, func(m run.Mount) bool { return m.Path == v.Path }) {
+	hasView := slices.ContainsFunc(cfg.Data.Views, func(o run.View) bool { return o.Path == v.Path })
+	hasMount := slices.ContainsFunc(cfg.Mounts, func(m run.Mount) bool { return m.Path == v.Path })
+	if hasView || hasMount {
 		return
 	}
 	name := anonymousName(service, v.Path)

@@ -62,7 +62,8 @@ func (d *Plan) listNeeds(s *service, pack string) []string {
 	}
 	for _, entry := range s.old.Needs { // DependsOn lacks the services that this command leaves out
 		name := nameNeed(entry)
-		if slices.Contains(d.request.Project.DeclaredInstances, name) && !slices.ContainsFunc(d.request.Project.Services, func(o *compose.Service) bool { return o.Instance == name }) {
+		isSelected := slices.ContainsFunc(d.request.Project.Services, func(o *compose.Service) bool { return o.Instance == name })
+		if slices.Contains(d.request.Project.DeclaredInstances, name) && !isSelected {
 			needs = append(needs, entry)
 		}
 	}

@@ -285,7 +285,8 @@ func (d *Plan) listVanished(m *compose.Service) (all []origin) {
 func (d *Plan) findRenamed(vanished []origin, cfg *rootnode.RunConfig) (origin, bool) {
 	hasDomain := func(o origin) bool { return sharesDomain(o.ran, o.member) }
 	isProgram := func(o origin, old *rootnode.RunConfig) bool {
-		if len(o.from.listServices()) == 1 && !hasDomain(o) && slices.ContainsFunc(d.request.Project.Services, func(m *compose.Service) bool { return sharesDomain(o.ran, m) }) {
+		hasItsDomain := func(m *compose.Service) bool { return sharesDomain(o.ran, m) }
+		if len(o.from.listServices()) == 1 && !hasDomain(o) && slices.ContainsFunc(d.request.Project.Services, hasItsDomain) {
 			return false
 		}
 		had := slices.DeleteFunc(slices.Clone(old.Expose), func(p rootnode.Port) bool { // only --public may have exposed it
@@ -397,8 +398,9 @@ func (d *Plan) inherit(ctx context.Context, s *service, o origin) error {
 	if o.from.ID == s.id || s.isReopened {
 		return nil
 	}
+	werePaused := o.from.JobsPaused || len(o.from.Jobs) == 0 && o.ran.JobsPaused
 	s.want.Predecessors = append(s.want.Predecessors, ship.Predecessor{
-		ID: o.from.ID, Secrets: append(added, appspec.BackupsSecret), JobsPaused: isNew && (o.from.JobsPaused || len(o.from.Jobs) == 0 && o.ran.JobsPaused) && len(s.old.Jobs) == 0,
+		ID: o.from.ID, Secrets: append(added, appspec.BackupsSecret), JobsPaused: isNew && werePaused && len(s.old.Jobs) == 0,
 	})
 	if s.id == "" && len(o.from.Operators) > 0 {
 		s.want.On = d.request.On // instead of those of another confidential service

@@ -191,7 +191,8 @@ func (d *Plan) compareOtherProjects(ctx context.Context, mine []appspec.Spec, p 
 	others := map[string][]appspec.Spec{}
 	for _, spec := range mine {
 		project, i := spec.Env[appinfo.ProjectVariable], projectInstance{Spec: spec, service: spec.Env[appinfo.ServiceVariable]}
-		if project != "" && project != p.DockerName && slices.ContainsFunc(i.listServices(), func(s names.Service) bool { return p.Declares(storerun.ServiceInstance(p.Name, s.Name)) }) {
+		isDeclared := func(s names.Service) bool { return p.Declares(storerun.ServiceInstance(p.Name, s.Name)) }
+		if project != "" && project != p.DockerName && slices.ContainsFunc(i.listServices(), isDeclared) {
 			others[project] = append(others[project], spec)
 		}
 	}

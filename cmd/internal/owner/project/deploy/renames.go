@@ -37,7 +37,8 @@ func (d *Plan) findRenamedByVolumes(ctx context.Context, p *compose.Project) (er
 // volumes stay whole if it mounts others now. If the file mounts one of them elsewhere, CompareVolumes refuses that.
 func (d *Plan) findRenamedByProgram(ctx context.Context, o origin) error {
 	pack := d.serving[o.from.Name].root
-	if pack == nil || !o.from.hasFiles() || len(pack.Run.Services) > 0 || d.request.Project.MountsDataOf(pack.Run) || !o.member.CanTakeInstance() || !d.isNewService(o.member) {
+	isSingle := pack != nil && o.from.hasFiles() && len(pack.Run.Services) == 0
+	if !isSingle || d.request.Project.MountsDataOf(pack.Run) || !o.member.CanTakeInstance() || !d.isNewService(o.member) {
 		return nil
 	}
 	return d.addRename(ctx, o.from, o.member)
