@@ -6,6 +6,7 @@ import (
 	"os"
 	"reflect"
 	"regexp"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -202,4 +203,30 @@ func shape(typ reflect.Type, into map[string]map[string]string) string {
 		return "integer"
 	}
 	return fmt.Sprint(typ)
+}
+
+// The document and the handler name the same endpoints.
+func TestOpenAPIHasEveryRoute(t *testing.T) {
+	b, err := os.ReadFile("../../../../docs/openapi.yaml")
+	if err != nil {
+		t.Fatal(err)
+	}
+	var documented, served []string
+	path := ""
+	for line := range strings.Lines(string(b)) {
+		if m := regexp.MustCompile(`^  (/v1/\S+):\s*$`).FindStringSubmatch(line); m != nil {
+			path = m[1]
+		}
+		if m := regexp.MustCompile(`^    (get|post|put|delete):`).FindStringSubmatch(line); m != nil {
+			documented = append(documented, strings.ToUpper(m[1])+" "+path)
+		}
+	}
+	for _, r := range (&server{}).routes() {
+		served = append(served, r.method+" "+r.path)
+	}
+	slices.Sort(documented)
+	slices.Sort(served)
+	if !slices.Equal(documented, served) {
+		t.Errorf("documented %q\nserved     %q", documented, served)
+	}
 }
