@@ -143,8 +143,8 @@ func TestRestoreTakesAStandbysCopyOnlyWithAcceptLoss(t *testing.T) {
 	}
 }
 
-// deleteAsOlderForm deletes an instance without a record.
-func (h *home) deleteAsOlderForm(id string) {
+// deleteWithoutRecord deletes an instance without a record.
+func (h *home) deleteWithoutRecord(id string) {
 	au, err := authors.New(h.owner, testNet, h.daemon.OwnerStatements(stmt.KeyOf(h.owner)))
 	must(h.t, err)
 	raws, err := au.Delete(id)
@@ -153,14 +153,14 @@ func (h *home) deleteAsOlderForm(id string) {
 	must(h.t, err)
 }
 
-func TestARestoreReadsTheHostsThatAnOlderFormRemembered(t *testing.T) {
+func TestARestoreWithoutARecordReadsTheRememberedHosts(t *testing.T) {
 	h := newHome(t)
 	h.isPackLost.Store(true)
 	h.daemon.listen(t)
 	must(t, h.daemon.SetNode(t.Context(), crdt.Node{Addrs: h.daemon.addrs}))
 	labels := map[string]string{nodelabel.Hosts: nodelabel.HostsNamed, nodelabel.Volumes: nodelabel.VolumesKept}
 	id := h.addInstance(appspec.Spec{Name: "db", Replicas: 1, Operators: []stmt.Key{stmt.KeyOf(testKey(2))}, Labels: labels})
-	h.deleteAsOlderForm(id)
+	h.deleteWithoutRecord(id)
 	a, _, _ := h.app()
 	writeProjectFile(t, filepath.Join(a.packStore().Dir+"-deleted-hosts", id), fmt.Sprintf(`{"hosts":[%q]}`, stmt.KeyOf(testKey(2))))
 	h.daemon.left = []api.LeftVolumes{{ID: id + "-0", Name: "db", Pack: somePack}}

@@ -88,7 +88,7 @@ func TestALyingNodeBecomesNoHost(t *testing.T) {
 func TestADeletedConfidentialInstanceNeedsHosts(t *testing.T) {
 	h := newTEEHome(t)
 	id := h.ship()
-	h.deleteAsOlderForm(id)
+	h.deleteWithoutRecord(id)
 	h.daemon.left = []api.LeftVolumes{{ID: id + "-0", Name: "db", Pack: h.pack}}
 	h.expect(api.ExitUsage, "restore --deleted db", "does not know its hosts")
 	h.expect(api.ExitFailed, "restore --deleted db --on "+stmt.KeyOf(testKey(77)).String(), "is not one of the hosts")
@@ -241,7 +241,7 @@ func TestARestoreRevivesNoHostAndNoForeignPack(t *testing.T) {
 			t.Errorf("%s has the hosts %v", s.Name, s.Operators)
 		}
 	}
-	h.deleteAsOlderForm(id)
+	h.deleteWithoutRecord(id)
 	h.daemon.left = []api.LeftVolumes{{ID: id + "-0", Name: "db", Pack: h.putPack(settings.ConfidentialLocked)}}
 	h.expect(api.ExitNotAllowed, "restore --deleted db", "none of those that this machine has seen")
 

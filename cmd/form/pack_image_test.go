@@ -118,7 +118,7 @@ func TestDockerfileBuiltTwiceGivesOneCID(t *testing.T) {
 	}
 }
 
-func TestImagesAreKeptFromOlderNodes(t *testing.T) {
+func TestOnlyAnImageRequiresTheImagesLabel(t *testing.T) {
 	var spec appspec.Spec
 	var root rootnode.Root
 	for _, root.Run.Image = range []string{"node:22", ""} {

@@ -24,7 +24,7 @@ func (noPackages) KeptPackages(rootnode.Digest) (rootnode.Entry, error) {
 }
 
 // Running the step again would bring newer packages, and so replace the disks of an unchanged app.
-func TestInstallThatAnOlderVersionCachedStaysUnlocked(t *testing.T) {
+func TestACachedInstallWithoutItsPackagesStaysUnlocked(t *testing.T) {
 	p := newProject(t, map[string]string{"Formfile": "NAME a\nNOCOPY\nINSTALL tree\n"})
 	old := p.mustBuild()
 	p.opts.Packages = noPackages{}

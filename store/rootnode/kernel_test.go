@@ -16,7 +16,7 @@ func TestKernelsAreOrderedByTheirNumbers(t *testing.T) {
 	}
 }
 
-func TestOlderVersionsTakeAnUpgradedBaseForTheSameFiles(t *testing.T) {
+func TestAnUpgradedBaseStoresItsChangesUnderOneKey(t *testing.T) {
 	with := func(version string) *Base {
 		return &Base{KernelVersion: version, Packages: []string{"linux-image-test " + version + " amd64", "zsh 5 amd64"}, Modules: Entry{Kind: version}}
 	}

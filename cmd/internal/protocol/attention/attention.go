@@ -117,7 +117,7 @@ func ofHealth(n api.Node, names crdt.NodeNames) (found []Finding) {
 		return []Finding{OfNode(Warning, NodeDead, n.Key, names, words)}
 	}
 	found = ofStateLog(n, names)
-	if n.Version != "" && len(n.Labels) > 0 && nodelabel.ProtocolOf(n.Labels, n.Features) < nodelabel.Protocol { // a brief list has the labels of those
+	if n.Version != "" && len(n.Labels) > 0 && nodelabel.ProtocolOf(n.Labels, n.Features) < nodelabel.Protocol { // version bac285a6; a brief list has the labels of such nodes
 		found = append(found, OfNode(Warning, NodeOlder, n.Key, names, " runs an older formd, which gives its packs and the output of crashes to every member"))
 	}
 	if n.Twin != "" {
