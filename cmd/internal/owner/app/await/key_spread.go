@@ -37,7 +37,8 @@ func lacksKey(r api.Replica, generation uint64) bool {
 	case r.Generation < generation || r.Code == codes.AwaitsKey || r.Code == codes.OlderDisk:
 		return true
 	}
-	return !r.Ready && r.Code != codes.Checking && !slices.Contains([]crdt.ClaimPhase{crdt.ClaimRunning, crdt.ClaimUnhealthy, crdt.ClaimStopped}, crdt.ClaimPhase(r.Phase))
+	hasBooted := slices.Contains([]crdt.ClaimPhase{crdt.ClaimRunning, crdt.ClaimUnhealthy, crdt.ClaimStopped}, crdt.ClaimPhase(r.Phase))
+	return !r.Ready && r.Code != codes.Checking && !hasBooted
 }
 
 // SpreadKey answers the guests of a confidential instance until its replicas and key keepers have the key, so that
@@ -87,8 +88,9 @@ func SpreadKey(ctx context.Context, c *client.Client, id string, limit time.Dura
 		}
 		keys.IsSpread = !mostlyAt.IsZero() && (keys.Holders == keys.Keepers && round.Waiting == 0 || w.Passed(mostlyAt, keyholder.KeeperPatience))
 		// The caller reports a failure. An instance that is held or stopped may have no guests.
-		hasEnded = round.Waiting == 0 && !i.HasCode(codes.OlderDisk) && !i.HasCode(codes.AwaitsKey) && (w.HasFailed(i) || i.Desired.Phase == string(appspec.PhaseStopped) ||
-			replicasHaveIt && keys.Keepers == 0 && (i.HasCode(codes.Held) || i.HasCode(codes.AwaitsData)))
+		isAnswered := round.Waiting == 0 && !i.HasCode(codes.OlderDisk) && !i.HasCode(codes.AwaitsKey)
+		isHeld := replicasHaveIt && keys.Keepers == 0 && (i.HasCode(codes.Held) || i.HasCode(codes.AwaitsData))
+		hasEnded = isAnswered && (w.HasFailed(i) || i.Desired.Phase == string(appspec.PhaseStopped) || isHeld)
 		return keys.IsSpread || hasEnded, nil
 	})
 	step.Done()

@@ -131,7 +131,8 @@ func Ready(ctx context.Context, c *client.Client, inst string, want Release) err
 				need = i.Desired.Replicas
 			}
 		}
-		return w.HasFailed(i) || appinfo.IsInCrashLoop(i) || i.Status == api.StatusSuccess && appinfo.CountReadySlots(i, want.Pack) >= need && !IsResuming(i) && !hasSurplus(i), nil
+		serves := i.Status == api.StatusSuccess && appinfo.CountReadySlots(i, want.Pack) >= need && !IsResuming(i) && !hasSurplus(i)
+		return w.HasFailed(i) || appinfo.IsInCrashLoop(i) || serves, nil
 	})
 	report.Done()
 	if err != nil && errors.Is(ctx.Err(), context.DeadlineExceeded) {

@@ -53,7 +53,10 @@ func NarrowsReach(before, after appspec.Spec) bool {
 // isNewRelease reports whether after differs from both the latest release and the one that serves, or otherwise needs this version.
 func isNewRelease(i api.Instance, before, after appspec.Spec) bool {
 	sealsJobs := len(jobspec.ListSealed("", before.Jobs)) == 0 && len(jobspec.ListSealed("", after.Jobs)) > 0
-	return before.ID == "" || sealsJobs || NarrowsReach(before, after) || changesRelease(before, after) && changesRelease(FindServingRelease(i, before).Spec, after)
+	if before.ID == "" || sealsJobs || NarrowsReach(before, after) {
+		return true
+	}
+	return changesRelease(before, after) && changesRelease(FindServingRelease(i, before).Spec, after)
 }
 
 // changesRelease reports whether to has other files, variables or settings than from. The disk and its size do not

@@ -27,7 +27,8 @@ import (
 // service does not run; then the whole VM must start again.
 func RestartService(ctx context.Context, c *client.Client, i api.Instance) (bool, error) {
 	replicas, err := c.ReachableReplicas(i, client.Ref{Slot: -1})
-	if i.Service == "" || err != nil || len(i.Spec.HeldFor) > 0 || i.Desired.Phase == string(appspec.PhaseStopped) || slices.Contains(appinfo.ListStoppedServices(i.Spec.Env), i.Service) {
+	isStopped := i.Desired.Phase == string(appspec.PhaseStopped) || slices.Contains(appinfo.ListStoppedServices(i.Spec.Env), i.Service)
+	if i.Service == "" || err != nil || len(i.Spec.HeldFor) > 0 || isStopped {
 		return false, nil
 	}
 	for _, r := range replicas {

@@ -86,7 +86,8 @@ func Read(ctx context.Context, c *client.Client, i api.Instance, h client.Ref, o
 		return err
 	}
 	past = append(left, past...)
-	if _, err := c.ReachableReplicas(i, h); err != nil && !slices.ContainsFunc(past, func(p pastLog) bool { return len(p.lines) > 0 }) && (len(past) == 0 || !appinfo.HasLog(i)) {
+	hasPastLines := slices.ContainsFunc(past, func(p pastLog) bool { return len(p.lines) > 0 })
+	if _, err := c.ReachableReplicas(i, h); err != nil && !hasPastLines && (len(past) == 0 || !appinfo.HasLog(i)) {
 		return err
 	}
 	emit := func(l api.LogLine) error {
@@ -312,7 +313,8 @@ func FilterService(i api.Instance, l api.LogLine) (_ api.LogLine, ok bool) {
 	if l.Text, ok = strings.CutPrefix(l.Text, guestwire.LogPrefix(i.Service)); ok {
 		return l, true
 	}
-	return l, i.Name == i.RunsIn && !slices.ContainsFunc(appinfo.ServicesOf(i), func(s names.Service) bool { return strings.HasPrefix(l.Text, guestwire.LogPrefix(s.Name)) })
+	hasWritten := func(s names.Service) bool { return strings.HasPrefix(l.Text, guestwire.LogPrefix(s.Name)) }
+	return l, i.Name == i.RunsIn && !slices.ContainsFunc(appinfo.ServicesOf(i), hasWritten)
 }
 
 func keepServiceLines(i api.Instance, past []pastLog) (kept []pastLog) {

@@ -158,7 +158,8 @@ func (f nodeFacts) describe(n api.Node, keepers SecretKeepers) Reader {
 	}
 	canGet := add(len(f.secrets) > 0 && !hasSecrets && (isPresent || votes || hasPack && mayBeHost), false, canGetSecrets, nil, []string{PartSecrets})
 	// The pack is the only trace of a former standby that the connected node does not remember.
-	add(false, canGet && hasPack && arePassedOn && !isRemembered && (spec.Replicas == 1 || spec.Partition == appspec.PartitionFence), mayHaveHad, []string{PartSecrets}, nil)
+	runsOnce := spec.Replicas == 1 || spec.Partition == appspec.PartitionFence
+	add(false, canGet && hasPack && arePassedOn && !isRemembered && runsOnce, mayHaveHad, []string{PartSecrets}, nil)
 	r.isFormer = !hasDataNow && hasData(r.Reads)
 	_, isIngress := n.Labels[nodelabel.Ingress]
 	add(false, isIngress && len(reach.IngressPorts(&spec)) > 0 && nodelabel.ServesSite(n.Labels, &spec), "is an ingress, "+seesTraffic, []string{PartTraffic}, nil)

@@ -154,7 +154,8 @@ func Remove(ctx context.Context, c *client.Client, i api.Instance, name string) 
 	}
 	err = p.Rotate(ctx, name, func() ([][]byte, error) {
 		raws, err := p.RemoveSecret(name)
-		if spec, _ := client.FindSpec(p.Author, i.ID); errors.Is(err, crdt.ErrNoSecret) && slices.ContainsFunc(spec.HeldFor, edit.Secret{Name: name, Remove: true}.Provides) {
+		spec, _ := client.FindSpec(p.Author, i.ID)
+		if errors.Is(err, crdt.ErrNoSecret) && slices.ContainsFunc(spec.HeldFor, edit.Secret{Name: name, Remove: true}.Provides) {
 			return nil, nil
 		}
 		return raws, err

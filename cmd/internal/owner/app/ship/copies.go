@@ -130,7 +130,8 @@ const farRoundTrip = 10 * time.Millisecond
 // signed, so a failed check is no error.
 func WarnOfStandbys(ctx context.Context, c *client.Client, id string, before, after appspec.Spec) {
 	warnFarStandbys(ctx, c, id, before, after)
-	if !before.HasCopies() || !after.HasCopies() || place.Room(after).Memory <= place.Room(before).Memory && after.VCPU <= before.VCPU && after.DiskBytes <= before.DiskBytes {
+	grows := place.Room(after).Memory > place.Room(before).Memory || after.VCPU > before.VCPU || after.DiskBytes > before.DiskBytes
+	if !before.HasCopies() || !after.HasCopies() || !grows {
 		return
 	}
 	i, err := c.API().Instance(ctx, id)

@@ -137,7 +137,8 @@ func chooseDisk(ctx context.Context, c *client.Client, s *store.Store, old appsp
 		choice.dropsEmpty = choice.Name != present
 		return choice, nil // no data to keep
 	}
-	if len(disks.Silent)+len(disks.Idle) == 0 && !slices.ContainsFunc(disks.Disks, func(d client.NodeDisk) bool { return d.State == api.DiskVolumes || d.State == api.DiskVolumesLeft }) {
+	isVolumes := func(d client.NodeDisk) bool { return d.State == api.DiskVolumes || d.State == api.DiskVolumesLeft }
+	if len(disks.Silent)+len(disks.Idle) == 0 && !slices.ContainsFunc(disks.Disks, isVolumes) {
 		choice.newVolumes = nil // its first volumes start as copies of their folders
 	}
 	if !keep {

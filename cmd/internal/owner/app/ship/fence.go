@@ -74,7 +74,8 @@ func noteKeptFence(ctx context.Context, name string, f fence.Fence, flags fence.
 	if written.Lifetime != 0 {
 		lifetime = (time.Duration(written.Lifetime) * time.Second).String()
 	}
-	note(flags.Lifetime == nil && f.Expires != 0 && earlier.Lifetime != 0 && (written.Lifetime == 0 || written.Lifetime > earlier.Lifetime), "lifetime", "--lifetime="+lifetime)
+	livesLonger := earlier.Lifetime != 0 && (written.Lifetime == 0 || written.Lifetime > earlier.Lifetime)
+	note(flags.Lifetime == nil && f.Expires != 0 && livesLonger, "lifetime", "--lifetime="+lifetime)
 }
 
 // checkFence refuses a change that no host could enforce, and announces any other.

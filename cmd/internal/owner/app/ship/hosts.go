@@ -40,7 +40,8 @@ func planHosts(ctx context.Context, c *client.Client, p *Plan, next appspec.Spec
 	if !r.continuesHistory() {
 		newSecrets := edit.CountSecrets(r.Secrets) > 0 || p.IsNew() && len(next.HeldFor) > 0
 		what := hosting.PrivateData(newSecrets || len(p.had) > 0, appinfo.SpecHasVolumes(next))
-		if err := hosting.CheckExposure(ctx, c, next, what, newSecrets || appinfo.SpecHasVolumes(next) && !appinfo.SpecHasVolumes(p.Before), advice.Plain("run the command with")); err != nil {
+		newVolumes := appinfo.SpecHasVolumes(next) && !appinfo.SpecHasVolumes(p.Before)
+		if err := hosting.CheckExposure(ctx, c, next, what, newSecrets || newVolumes, advice.Plain("run the command with")); err != nil {
 			return nil, err
 		}
 	}

@@ -67,7 +67,8 @@ func warnProtectedPorts(ctx context.Context, p *Plan, next *appspec.Spec) {
 	}
 	site, _ := reach.SitePort(next)
 	for _, port := range reach.PublicPorts(next) {
-		if port.Proto == "tcp" && port != site && !slices.Contains(reach.DomainPorts(next), port.Number) && (p.Before.Labels[sitepass.Label] == "" || !reach.IsPublic(&p.Before, "tcp", port.Number)) {
+		wasProtected := p.Before.Labels[sitepass.Label] != "" && reach.IsPublic(&p.Before, "tcp", port.Number)
+		if port.Proto == "tcp" && port != site && !slices.Contains(reach.DomainPorts(next), port.Number) && !wasProtected {
 			progress.Warn(ctx, client.KindSecrets, "port %d of %s answers only HTTP requests with the site's password\n"+
 				"hint: to leave that port as it is: {form site password set %[2]s --except-port %[1]d}", port.Number, next.Name)
 		}

@@ -42,7 +42,8 @@ func (r Reach) check() error {
 		return usererr.Errorf(api.ExitUsage, "an instance has at most %d networks", maxNetworks)
 	}
 	for _, name := range slices.Concat(r.Networks, r.FileNetworks) {
-		if project, isProject := strings.CutPrefix(name, reach.ProjectNetwork("")); !NetworkName.MatchString(name) && !(isProject && NetworkName.MatchString(project)) {
+		project, isProject := strings.CutPrefix(name, reach.ProjectNetwork(""))
+		if !NetworkName.MatchString(name) && !(isProject && NetworkName.MatchString(project)) {
 			return usererr.Errorf(api.ExitUsage, "%.80q is no name of a network", name).Hint("use letters, digits, _ . and -; or project, project:NAME, default or none")
 		}
 	}

@@ -94,7 +94,8 @@ func (cs certificates) chooseReaders(ctx context.Context, host string, named []s
 	}
 	kept := lists.Filter(cs.byHost[host].Nodes, func(k stmt.Key) bool { return slices.Contains(own, k) })
 	readers := limitReaders(named, kept, own)
-	if k, found := lists.Find(cs.byHost[host].Nodes, func(k stmt.Key) bool { return slices.Contains(all, k) && !slices.Contains(readers, k) }); found && len(named) == 0 {
+	losesIt := func(k stmt.Key) bool { return slices.Contains(all, k) && !slices.Contains(readers, k) }
+	if k, found := lists.Find(cs.byHost[host].Nodes, losesIt); found && len(named) == 0 {
 		return nil, usererr.Errorf(api.ExitUsage, "%s has the present certificate of %s, and would lose it; nothing was changed", cs.c.NodeName(ctx, k), host).
 			Hint("name each ingress that gets the new key, as in --ingress %s", k.Short())
 	}

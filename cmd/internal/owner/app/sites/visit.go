@@ -68,7 +68,8 @@ func (s Survey) visitAt(ctx context.Context, dial dialFunc, f Finding, a netip.A
 		return "" // the proxy's port, or a name that it serves, is unknown
 	}
 	conn, err := dial(ctx, "tcp", address)
-	if errors.Is(err, syscall.ENETUNREACH) || a.Is6() && (errors.Is(err, syscall.EHOSTUNREACH) || errors.Is(err, syscall.EADDRNOTAVAIL) || errors.Is(err, syscall.EAFNOSUPPORT)) {
+	lacksIPv6 := errors.Is(err, syscall.EHOSTUNREACH) || errors.Is(err, syscall.EADDRNOTAVAIL) || errors.Is(err, syscall.EAFNOSUPPORT)
+	if errors.Is(err, syscall.ENETUNREACH) || a.Is6() && lacksIPv6 {
 		return "" // this machine lacks that family of addresses
 	} else if err != nil {
 		return fmt.Sprintf("this machine cannot connect to %s; open that port in the firewalls of the server and its provider", address)

@@ -210,7 +210,8 @@ func (o *dataOrder) checkReturn(ctx context.Context, w *client.Waiting, i api.In
 	case r.Code == codes.Stopping, r.Phase == string(crdt.ClaimLaunching) && r.Code != codes.VMRestarting:
 		waits = true
 	default:
-		waits = !(w.HasFailed(i) || r.Code == codes.AwaitsData || isCurrent && !isCopying && (r.Ready || r.Phase == string(crdt.ClaimUnhealthy))) || !w.Passed(w.Begun, ConfirmGrace)
+		hasStarted := isCurrent && !isCopying && (r.Ready || r.Phase == string(crdt.ClaimUnhealthy))
+		waits = !(w.HasFailed(i) || r.Code == codes.AwaitsData || hasStarted) || !w.Passed(w.Begun, ConfirmGrace)
 	}
 	return waits, e.Hint("to see what happened meanwhile: {form events %s}", i.Name)
 }

@@ -42,7 +42,8 @@ func RestorableReplicas(c *client.Client, i api.Instance, h client.Ref) ([]api.R
 	}
 	replicas, err := c.ReachableReplicas(i, h)
 	for _, r := range i.Replicas {
-		isOff := r.Phase == string(crdt.ClaimStopped) && (i.Desired.Phase == string(appspec.PhaseStopped) || r.Code == codes.SwitchedOff) || r.Code == codes.AwaitsData
+		staysStopped := i.Desired.Phase == string(appspec.PhaseStopped) || r.Code == codes.SwitchedOff
+		isOff := r.Phase == string(crdt.ClaimStopped) && staysStopped || r.Code == codes.AwaitsData
 		isListed := slices.ContainsFunc(replicas, func(o api.Replica) bool { return o.Slot == r.Slot })
 		copies, _ := i.ProtectionOf(r.Slot)
 		holds := r.Live != "dead" && cmp.Or(copies.Holder, r.Node) == r.Node

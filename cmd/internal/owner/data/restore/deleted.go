@@ -124,7 +124,8 @@ func PlanDeleted(ctx context.Context, c *client.Client, h client.Ref, to Target)
 // shared VM, it returns the name of that VM.
 func findDeletedRecords(ctx context.Context, c *client.Client, h client.Ref) (client.Ref, []crdt.Record, error) {
 	all, err := edit.DeletedRecords(ctx, c)
-	if at := slices.IndexFunc(all, func(r crdt.Record) bool { return slices.Contains(backup.ListNames(r.Spec.Name, r.Spec.Env), h.Name) }); at >= 0 && all[at].Spec.Name != h.Name {
+	hasName := func(r crdt.Record) bool { return slices.Contains(backup.ListNames(r.Spec.Name, r.Spec.Env), h.Name) }
+	if at := slices.IndexFunc(all, hasName); at >= 0 && all[at].Spec.Name != h.Name {
 		progress.Note(ctx, client.KindSharedVM, "%s ran in the VM of %s, so this applies to all services of that VM", h.Name, all[at].Spec.Name)
 		h.Name = all[at].Spec.Name
 	}
@@ -204,7 +205,9 @@ func planRecord(ctx context.Context, c *client.Client, r crdt.Record, to Target)
 	_, err := findResumable(ctx, c, p)
 	if i := p.Instance; i.Pack == r.Spec.Pack && maps.Equal(variables.RevealIn(c, i).Spec.Env, to.Env.ApplyTo(p.Source.Env)) {
 		// No spec names this kind of restore. An interrupted one has yet to deliver the secrets or the schedule.
-		if schedule, loadErr := backups.LoadSchedule(ctx, c, i); loadErr != nil || i.Status == api.StatusPending || i.HasCode(codes.AwaitsSecrets) || p.Source.Schedule != nil && schedule.Instance == "" {
+		schedule, loadErr := backups.LoadSchedule(ctx, c, i)
+		lacksSchedule := p.Source.Schedule != nil && schedule.Instance == ""
+		if loadErr != nil || i.Status == api.StatusPending || i.HasCode(codes.AwaitsSecrets) || lacksSchedule {
 			err = loadErr
 		}
 	}

@@ -63,7 +63,8 @@ func findDeleted(ctx context.Context, c *client.Client, h client.Ref, records []
 		return nil, err
 	}
 	// The history may lack a brief or very recent instance. Only one without a record can be later than the first record.
-	if len(records) > 0 && (last.Time.Before(records[0].Time) || slices.ContainsFunc(records, func(r crdt.Record) bool { return r.Spec.ID == last.Instance })) && !recorded[records[0].Spec.ID] {
+	hasRecord := slices.ContainsFunc(records, func(r crdt.Record) bool { return r.Spec.ID == last.Instance })
+	if len(records) > 0 && (last.Time.Before(records[0].Time) || hasRecord) && !recorded[records[0].Spec.ID] {
 		last = history.PastEvent{Instance: records[0].Spec.ID, Time: records[0].Time}
 	}
 	var all, named []deletedVolumes
@@ -328,7 +329,8 @@ func findUnused(ctx context.Context, c *client.Client, h client.Ref, s appspec.S
 		isReplaced := !slices.Contains(i.Spec.Restoring, d.Slot) && slices.ContainsFunc(survey.Disks, func(o client.NodeDisk) bool {
 			return o.Slot == d.Slot && o.Node != d.Node && o.State == api.DiskVolumes && o.HasData
 		})
-		if d.State == api.DiskVolumesLeft && d.Bytes > 0 && isReplaced && (h.Slot < 0 || h.Slot == d.Slot) && (found.ID == "" || appinfo.CompareTimes(d.Since, found.Since) > 0) {
+		isLatest := found.ID == "" || appinfo.CompareTimes(d.Since, found.Since) > 0
+		if d.State == api.DiskVolumesLeft && d.Bytes > 0 && isReplaced && (h.Slot < 0 || h.Slot == d.Slot) && isLatest {
 			found = deletedVolumes{node: d.Node, ID: appspec.VMID(s.ID, d.Slot), Name: s.Name, Slot: d.Slot, Pack: s.Pack, Bytes: d.Bytes, Used: d.Used, Since: d.Since}
 		}
 	}

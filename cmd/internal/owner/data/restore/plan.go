@@ -289,7 +289,9 @@ func findResumable(ctx context.Context, c *client.Client, p *Plan) (appspec.Rest
 		return appspec.Restore{}, err
 	}
 	for slot := range spec.Replicas {
-		if r := pendingRestore(spec, slot); appinfo.AwaitsData(spec, p.Instance, slot) && (r.Command == p.command() || strings.HasPrefix(r.Command, p.command()+onFlag)) {
+		r := pendingRestore(spec, slot)
+		isSameCommand := r.Command == p.command() || strings.HasPrefix(r.Command, p.command()+onFlag)
+		if appinfo.AwaitsData(spec, p.Instance, slot) && isSameCommand {
 			progress.Note(ctx, client.KindRestore, "%s exists without its data; resuming the interrupted command", p.Name)
 			p.Replaces, p.Slot = false, slot
 			return r, nil
