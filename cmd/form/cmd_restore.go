@@ -115,7 +115,7 @@ refuses such an instance. If the command is interrupted, run it again.
 The backup of another instance brings its site's password along, and needs --on if the target has
 other hosts. Under its own name, it also adds its domains, jobs and schedule of backups.
 
-Under another name, the instance is a copy, and has no public port. The copy of a compose service
+Under another name, the instance is a clone, and has no public port. The clone of a compose service
 also reaches neither its project nor the internet. --private=false, --isolated=false and --egress
 open it, here or in form update.
 

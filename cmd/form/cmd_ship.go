@@ -4,21 +4,16 @@ import (
 	"context"
 	"errors"
 	"io"
-	"strconv"
 	"strings"
 	"time"
 
 	"github.com/spf13/cobra"
-	"github.com/spf13/pflag"
 
-	"github.com/formthefog/formation/cmd/internal/owner/app/await"
 	"github.com/formthefog/formation/cmd/internal/owner/app/ship"
 	"github.com/formthefog/formation/cmd/internal/owner/app/variables"
 	"github.com/formthefog/formation/cmd/internal/owner/conn/client"
 	"github.com/formthefog/formation/cmd/internal/owner/pack/packer"
 	"github.com/formthefog/formation/cmd/internal/protocol/gateway"
-	"github.com/formthefog/formation/internal/fence"
-	"github.com/formthefog/formation/internal/idle"
 	"github.com/formthefog/formation/store"
 )
 
@@ -26,95 +21,6 @@ const (
 	waitReady = "ready"
 	waitAll   = "all"
 )
-
-type shipOptions struct {
-	request ship.Request // has the flags that need no parsing
-	build   packer.Request
-	wait    waitFlag
-	hold    time.Duration
-	sshKeys []string
-	env     []string
-	labels  []string
-	domains []string
-	region  string
-	voters  string
-	secrets secretFlags
-
-	update         bool // form update: the instance exists and keeps its name
-	recreates      bool // with empty disks
-	sealsVariables bool
-	given          func(string) bool // whether a flag was given
-}
-
-func (o *shipOptions) addFlags(f *pflag.FlagSet) {
-	r := &o.request
-	addBuildFlags(f, &o.build)
-	if !o.update {
-		f.StringVar(&r.Name, "name", "", "name of the instance (default: the pack's)")
-		o.secrets.addFlags(f)
-	} else {
-		f.BoolVar(&r.LeaveNow, "leave-now", false, "with --on: drop the former hosts at once, and give up the data that only they have")
-	}
-	(*hostsFlag)(&r.On).addFlag(f, " (default: as before, or the kit's)")
-	f.IntVar(&r.Replicas, "replicas", 0, "how many replicas to run (default: the Formfile's, else 1, or 2 with --ephemeral)")
-	addSeparateDataFlag(f, &r.SeparateData)
-	(*replicateFlag)(&r.Replicate).addFlag(f, " (default: as before, or the Formfile's, else sync for one replica or with a VOLUME)")
-	f.BoolVar(&r.KeepDisk, "keep-disk", false, "if the pack changes a file in which the app has stored data, or code that a volume hides, keep the app's version instead of refusing")
-	f.BoolVar(&r.NewDisk, "new-disk", false, "start with empty disks; the current ones can be restored for a week, with their pack")
-	addDropCommitsFlag(f, &r.DropCommits)
-	f.BoolVar(&r.Reset, "reset", false, "drop --memory, --volume, --target and similar flags of earlier ships, which an update otherwise keeps")
-	addGrantFlags(f, &r.Grant)
-	addFenceFlags(f, &r.Fence)
-	addReachFlags(f, &r.Reach)
-	addSleepFlag(f, &r.Settings)
-	f.BoolVar(&r.NoRollback, "no-rollback", false, "keep a release that does not become ready, for debugging, instead of returning to the previous one")
-	f.DurationVar(&r.ReadyWithin, "ready-within", 0, "undo a release that is not ready after this time (default: 3m, or more if its last start or its health check needs it)")
-	o.wait.addDefaultFlags(f)
-	f.DurationVar(&o.hold, "hold", await.DefaultHold, "how long to wait for enough peers to store the pack, and for confidential guests to get their key")
-	f.StringArrayVar(&o.sshKeys, "ssh-key", nil, "SSH public key, or file of keys, that may log in besides the kit's; replaces those of earlier ships and other kits, and none only removes them (repeatable)")
-	f.StringArrayVarP(&o.env, "env", "e", nil, "variable for the entrypoint: K=V to set it, K- to remove it; only you and its hosts can read it (repeatable)")
-	f.StringArrayVar(&o.domains, "domain", nil, "own DNS name that leads to the app, as HOST[/PATH] with the options of DOMAIN; later ships keep it (repeatable)")
-	f.StringVar(&o.region, "region", "", "run only on nodes in this region (empty: any region)")
-	f.StringVar(&o.voters, "voters", "auto", "voters for PARTITION stop-minority or fence: an odd number of nodes separated by commas, a count, or auto, which picks 3")
-	f.StringArrayVar(&o.labels, "label", nil, "label that a node must have: K=V to require it, K- to remove the requirement (repeatable)")
-}
-
-func addSeparateDataFlag(f *pflag.FlagSet, separates *bool) {
-	f.BoolVar(separates, "separate-data", false, "add replicas although the only one has data; each new one starts empty, and keeps its own data")
-}
-
-func addDropCommitsFlag(f *pflag.FlagSet, drops *bool) {
-	f.BoolVar(drops, "drop-commits", false, "discard what form commit has added to the pack, instead of keeping it or refusing")
-}
-
-func addSleepFlag(f *pflag.FlagSet, s *ship.Settings) {
-	f.Func("sleep", "let a replica sleep after this `time` without work, such as 10m, until it is asked; or off", func(value string) error {
-		s.Sleep = new(idle.Seconds)
-		return s.Sleep.Set(value)
-	})
-}
-
-func addReachFlags(f *pflag.FlagSet, r *ship.Reach) {
-	f.BoolFunc("private", "keep the public ports closed, until --private=false (default: as before; true for a copy)", func(value string) error {
-		isPrivate, err := strconv.ParseBool(value)
-		r.Private = &isPrivate
-		if err != nil {
-			return errors.New("use true or false")
-		}
-		return nil
-	})
-	f.Func("network", "`list` of networks on which your other instances reach this one: names, default, project, project:NAME; or none (default: as before, or default)", func(value string) error {
-		r.Networks = append(r.Networks, strings.Split(value, ",")...)
-		return nil
-	})
-}
-
-func addFenceFlags(f *pflag.FlagSet, c *fence.Change) {
-	set := func(name string) func(string) error { return func(value string) error { return c.Set(name, value) } }
-	f.Func("egress", "`list` of all that the guest may connect to, as NAME,*.NAME,CIDR; or none, or any (default: as before, or the Formfile's)", set("egress"))
-	f.BoolFunc("isolated", "keep the guest off the mesh, and so from your other apps, until --isolated=false", set("isolated"))
-	f.Func("lifetime", "stop the instance after this `time` from now, such as 90m or 7d, and keep its disks; off ends the limit", set("lifetime"))
-}
 
 func newShipCommand(a *app) *cobra.Command {
 	var o shipOptions
@@ -141,9 +47,9 @@ release changes a file in which the app has stored data, form refuses: leave the
 pack, or keep the app's version with --keep-disk, or start with empty disks with --new-disk.
 --ephemeral gives up all written files at each update, and --ephemeral=PATH those below PATH.
 
-An update causes no outage: the old VM serves until the new one is ready, or else the ingress holds
-requests during the swap. If the new release does not become ready, the nodes return to the previous
-one, also after form has exited. The data keeps what the failed release has written.
+In an update, the old VM serves until the new one is ready. An app with data restarts instead, and the
+ingress holds its requests for up to two minutes. If the new release does not become ready, the nodes
+return to the previous one, also after form has exited. The data keeps what the failed release has written.
 
 form waits until enough peers have stored the pack; after that, the swarm no longer needs the
 copy that form has, so a laptop can go offline. It then waits until a replica is ready and

@@ -5,7 +5,6 @@ import (
 	"errors"
 	"os"
 	"regexp"
-	"slices"
 	"strings"
 
 	"github.com/spf13/cobra"
@@ -50,7 +49,7 @@ add --no-wait.`,
 	}
 	o.addFlags(c.Flags())
 	c.Flags().BoolVar(&o.recreates, "recreate", false, "start the replicas anew with empty disks; volumes stay")
-	c.Flags().BoolVar(&o.sealsVariables, "seal-variables", false, "seal the variables and jobs that an older form has left readable; variables restart the replicas")
+	c.Flags().BoolVar(&o.sealsVariables, "seal-variables", false, "seal the variables and jobs that are stored in plain text; variables restart the replicas")
 	c.SetUsageFunc(printShipUsage)
 	return c
 }
@@ -69,8 +68,8 @@ func (a *app) runUpdate(ctx context.Context, instance string, pack []string, o s
 		return err
 	}
 	r.SealVariables = o.sealsVariables
-	specFlags := []string{"replicas", "replicate", "env", "label", "region", "voters", "ssh-key", "on", "egress", "isolated", "lifetime", "sleep", "network", "private"}
-	inSpec := !r.Grant.IsZero() || r.SealVariables || slices.ContainsFunc(specFlags, o.given)
+	changesRelease := r.SealVariables || o.hasGivenAny((*shipOptions).addReleaseFlags)
+	inSpec := changesRelease || !r.Grant.IsZero() || o.hasGivenAny((*shipOptions).addPolicyFlags)
 	switch isChange := !inPlace || inPack || inSpec || o.given("domain"); {
 	case isChange && o.given("recreate"):
 		return usererr.Errorf(api.ExitUsage, "--recreate takes no pack and no setting").Hint("to give a new pack empty disks, use --new-disk")
@@ -107,10 +106,9 @@ func (a *app) runUpdate(ctx context.Context, instance string, pack []string, o s
 			return err
 		}
 		i = c.WithVerifiedFields(i)
-		isRelease := done == "recreating" || r.SealVariables || slices.ContainsFunc([]string{"env", "ssh-key", "replicate"}, o.given)
 		switch {
 		case o.wait == "":
-		case appinfo.WhyUndone(i) == "" || isRelease:
+		case appinfo.WhyUndone(i) == "" || changesRelease || o.recreates:
 			return a.waitAndAnswer(ctx, c, i, done, o.wait)
 		default: // the change holds for the previous release, and did not cause the undo
 			_, err = await.FinishChange(ctx, c, i, await.Finish{Wait: true, All: o.wait == waitAll})

@@ -234,7 +234,7 @@ func (d *Digest) UnmarshalText(text []byte) (err error) {
 	return err
 }
 
-// PackArch returns the Root.Arch of a pack on this base.
+// PackArch returns the Root.Arch of a pack on this base. It is "" for amd64, as in stored packs, so that their CIDs stay.
 func (b *Base) PackArch() string {
 	if b.Arch == "amd64" {
 		return ""

@@ -122,11 +122,6 @@ func DiffValues(kind string, from, to map[string]string) (changes []Change) {
 // describe returns the values of a spec's release as text, by kind and name.
 func describe(s appspec.Spec) map[string]map[string]string {
 	r := Of(s)
-	settings := map[string]string{
-		"CPUs": strconv.Itoa(r.VCPU), "memory": phrase.Memory(r.MemoryBytes, s.BorrowedMemory()), "storage": phrase.Bytes(r.DiskBytes),
-		"ports": strings.Join(r.Expose, ", "), "partition": r.Partition, "GPU": r.GPU,
-	}
-	maps.DeleteFunc(settings, func(_, value string) bool { return value == "" })
 	jobs, domains := map[string]string{}, map[string]string{}
 	for name, j := range r.Jobs { // any order: the keys are independent
 		jobs[name] = strings.TrimSpace(j.Cron+" "+j.Zone) + ": " + phrase.CommandLine(jobspec.ShowCommand(j.Command)...)
@@ -139,8 +134,18 @@ func describe(s appspec.Spec) map[string]map[string]string {
 		domains[rule.Address()] = rule.String()
 	}
 	return map[string]map[string]string{
-		KindPack: {"": r.Pack}, KindDisk: {"": r.Disk}, KindSetting: settings, KindVariable: Variables(s), KindJob: jobs, KindDomain: domains,
+		KindPack: {"": r.Pack}, KindDisk: {"": r.Disk}, KindSetting: describeSettings(s), KindVariable: Variables(s), KindJob: jobs, KindDomain: domains,
 	}
+}
+
+// describeSettings returns those appspec.Settings that are set, apart from the pack and the disk, by the names that users see.
+func describeSettings(s appspec.Spec) map[string]string {
+	settings := map[string]string{
+		"CPUs": strconv.Itoa(s.VCPU), "memory": phrase.Memory(s.MemoryBytes, s.BorrowedMemory()), "storage": phrase.Bytes(s.DiskBytes),
+		"ports": strings.Join(s.Expose, ", "), "partition": s.Partition, "GPU": s.GPU,
+	}
+	maps.DeleteFunc(settings, func(_, value string) bool { return value == "" })
+	return settings
 }
 
 // Variables returns the variables that tell a spec's release from others.
@@ -150,8 +155,12 @@ func Variables(s appspec.Spec) map[string]string {
 	return vars
 }
 
-// RunsSame reports whether two specs give their guests the same files, disk and variables. Commands may remove a
-// file's job or domain, or enlarge a disk, without a release.
-func RunsSame(a, b appspec.Spec) bool {
-	return a.Pack == b.Pack && DiskOf(a) == DiskOf(b) && maps.Equal(Variables(a), Variables(b))
+// RunsSame reports whether two specs give their guests the same files, disk, variables and settings. Commands may remove
+// a file's job or domain, or enlarge a disk, without a release.
+func RunsSame(a, b appspec.Spec) bool { return DiskOf(a) == DiskOf(b) && RunsSameApp(a, b) }
+
+// RunsSameApp is RunsSame without the disk, which a restore of data changes.
+func RunsSameApp(a, b appspec.Spec) bool {
+	b.DiskBytes, b.GPU = a.DiskBytes, a.GPU // a fallback has the GPU of the latest release
+	return a.Pack == b.Pack && maps.Equal(describeSettings(a), describeSettings(b)) && maps.Equal(Variables(a), Variables(b))
 }

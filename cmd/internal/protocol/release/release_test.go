@@ -46,7 +46,7 @@ func TestEverySettingIsSignedShownAndUndone(t *testing.T) {
 			t.Errorf("%s is not signed: add it to settingKeys in crdt/appspec/settings.go", f.Name)
 		}
 		if len(Diff(before, set)) == 0 {
-			t.Errorf("form releases would not show a change of %s: add it to describe in diff.go", f.Name)
+			t.Errorf("form releases would not show a change of %s: add it to describeSettings in diff.go", f.Name)
 		}
 		if f.Tag.Get("cbor") == "-" {
 			continue

@@ -56,16 +56,7 @@ func isNewRelease(i api.Instance, before, after appspec.Spec) bool {
 	if before.ID == "" || sealsJobs || NarrowsReach(before, after) {
 		return true
 	}
-	return changesRelease(before, after) && changesRelease(FindServingRelease(i, before).Spec, after)
-}
-
-// changesRelease reports whether to has other files, variables or settings than from. The disk and its size do not
-// count, because a restore of data changes them. Jobs and domains do not reach the guest.
-func changesRelease(from, to appspec.Spec) bool {
-	to.DiskBytes = from.DiskBytes
-	return slices.ContainsFunc(release.Diff(from, to), func(c release.Change) bool {
-		return c.Kind != release.KindDisk && c.Kind != release.KindJob && c.Kind != release.KindDomain
-	})
+	return !release.RunsSameApp(before, after) && !release.RunsSameApp(FindServingRelease(i, before).Spec, after)
 }
 
 // setProtocol gives a new release this version's number. No edit lowers the number, because the disks stay as a newer

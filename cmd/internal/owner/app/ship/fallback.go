@@ -13,9 +13,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/protocol/api"
 	"github.com/formthefog/formation/cmd/internal/protocol/appinfo"
 	"github.com/formthefog/formation/cmd/internal/protocol/text/progress"
-	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/place/plan"
-	"github.com/formthefog/formation/store"
 	"github.com/formthefog/formation/store/rootnode"
 	storerun "github.com/formthefog/formation/store/run"
 )
@@ -73,25 +71,4 @@ func ReadyLimitOf(i api.Instance, root *rootnode.Root) time.Duration {
 		limit += longestPortWait
 	}
 	return limit
-}
-
-// changeVariables signs a change of the variables as a release, which the nodes undo like a ship's.
-func changeVariables(ctx context.Context, c *client.Client, i api.Instance, r Request, change func(*appspec.Spec)) error {
-	within := r.ReadyWithin
-	if within == 0 && !r.NoRollback {
-		within = appspec.MaxReadyWithin // without the pack, its start period is unknown
-		err := c.WithStore(ctx, func(s *store.Store) error {
-			if root := c.FindRoot(ctx, s, i.Pack); root != nil {
-				within = ReadyLimitOf(i, root)
-			}
-			return nil
-		})
-		if err != nil {
-			return err
-		}
-	}
-	if r.NoRollback {
-		within = 0
-	}
-	return edit.SignNext(ctx, c, i, edit.Edit{Change: change, Trial: &edit.Trial{Within: within}})
 }

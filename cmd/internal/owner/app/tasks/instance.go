@@ -68,10 +68,9 @@ func makeTaskSpec(source appspec.Spec, t guestwire.Task, r taskRequest) appspec.
 		Name: source.Name[:min(len(source.Name), appspec.MaxWord-len(suffix))] + suffix, Replicas: 1, SSHKeys: source.SSHKeys,
 		Networks: source.Networks, Region: source.Region, Operators: source.Operators, AnyHost: source.AnyHost,
 		PackProofs: source.PackProofs, Grant: grant.Conditions(source.Grant),
-		Pack: source.Pack, VCPU: source.VCPU, MemoryBytes: source.MemoryBytes, Reservation: source.Reservation,
-		DiskBytes: source.DiskBytes, GPU: source.GPU,
-		Phase: appspec.PhaseRunning,
+		Settings: source.Settings, Phase: appspec.PhaseRunning,
 	}
+	s.Expose, s.Partition = nil, "" // it serves nobody
 	s.Env = client.Edits{Set: map[string]string{guestwire.TaskVariable: t.String()}, Drop: appinfo.VolumesVariables}.ApplyTo(source.Env)
 	if r.Instance.Service != "" { // the node runs only that service of the pack
 		s.Name = r.Instance.Name[:min(len(r.Instance.Name), appspec.MaxWord-len(suffix))] + suffix
