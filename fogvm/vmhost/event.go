@@ -34,6 +34,7 @@ const (
 	NewSecrets EventKind = "new-secrets" // the running guest received changed secrets
 
 	ProgramKilled EventKind = "program-killed" // a program did not stop in time
+	ShimReplaced  EventKind = "shim-replaced"  // it has shut down and starts again, because its shim was from before version bac285a6
 
 	DiskRestored    EventKind = "disk-back"        // it uses a disk that was set aside here
 	VolumesRestored EventKind = "volumes-restored" // its volumes got the data of VM.Restore

@@ -281,3 +281,15 @@ func TestAnAdoptedVMIsToldTheHostsPublicAddress(t *testing.T) {
 		t.Errorf("the shim got %+v", req)
 	}
 }
+
+// The text is that of the shims of ca4f58d, acb620b3 and 0381f0be.
+func TestAnUnknownOperationDiffersFromARefusal(t *testing.T) {
+	for text, want := range map[string]bool{`unknown operation "fence"`: true, "the VM is on a bridge": false} {
+		dir := t.TempDir()
+		answerOnce(t, dir, shimwire.Reply{Error: text})
+		err := quickShims(t, time.Minute).newHandle(dir, vmspec.Spec{}).call(t.Context(), shimwire.Request{Op: shimwire.OpFence})
+		if err == nil || errors.Is(err, shimwire.ErrUnknownOp) != want {
+			t.Errorf("the answer %q gives %v", text, err)
+		}
+	}
+}

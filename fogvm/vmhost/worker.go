@@ -56,7 +56,8 @@ type worker struct {
 	saved     savedParts // by the last checkpointBeforeRelease, since the definition was set
 	label     []byte     // the last that the running VM's log got; nil: unknown
 
-	restoredFor string // the pack whose data a restore has put in place since the last start
+	hasOutdatedShim bool   // see mustReplaceShim
+	restoredFor     string // the pack whose data a restore has put in place since the last start
 
 	mu           sync.Mutex
 	inst         runningVM     // nil: not running
@@ -261,7 +262,7 @@ func (w *worker) resetStatus(want vmspec.VM, phase vmspec.Phase, code codes.Code
 }
 
 func (w *worker) setCurrentVM(inst runningVM) {
-	w.keys, w.secrets, w.label = nil, nil, nil
+	w.keys, w.secrets, w.label, w.hasOutdatedShim = nil, nil, nil, false
 	w.fence.Store(nil)
 	w.sleep.Store(nil)
 	if inst != nil {

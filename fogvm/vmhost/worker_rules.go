@@ -12,6 +12,7 @@ import (
 	"github.com/formthefog/formation/fogvm/vmhost/internal/shimwire"
 	"github.com/formthefog/formation/fogvm/vmhost/internal/sleep"
 	"github.com/formthefog/formation/fogvm/vmhost/vmspec"
+	"github.com/formthefog/formation/internal/codes"
 	"github.com/formthefog/formation/internal/fence"
 )
 
@@ -30,7 +31,9 @@ func syncRule[R fence.Fence | sleep.Rule](ctx context.Context, w *worker, has *a
 	if known := has.Load(); known != nil && *known == want || w.currentVM() == nil {
 		return nil
 	}
-	switch err := w.currentVM().call(ctx, req); {
+	err := w.currentVM().call(ctx, req)
+	w.hasOutdatedShim = w.hasOutdatedShim || errors.Is(err, shimwire.ErrUnknownOp)
+	switch {
 	case err != nil && (errors.Is(err, ErrNotRunning) || errors.Is(err, context.DeadlineExceeded) || ctx.Err() != nil):
 		return fmt.Errorf("set the %s: %w", req.Op, err)
 	case err != nil && want != none:
@@ -39,6 +42,17 @@ func syncRule[R fence.Fence | sleep.Rule](ctx context.Context, w *worker, has *a
 	}
 	has.Store(&want)
 	return nil
+}
+
+// mustReplaceShim reports whether the running VM must restart now, because its shim is from before version bac285a6. A VM
+// outlives upgrades, so a node of that version may still have such a shim. Only those shims lack OpFence, which
+// syncRules sends to every adopted VM.
+//
+// A guest that is paused, or whose flushes wait for a standby, cannot shut down and would lose its unsaved writes. The
+// restart waits for such a guest.
+func (w *worker) mustReplaceShim() bool {
+	code := w.currentStatus().Why.Code
+	return w.hasOutdatedShim && code != codes.Paused && code != codes.AwaitsCopy
 }
 
 // sleepRule returns that of the running VM.

@@ -111,7 +111,8 @@ func (w *worker) stepWithDisks(ctx context.Context) (gone bool, retry time.Durat
 		if err != nil {
 			return false, w.m.cfg.Backoff, err
 		}
-		if w.have.VM.Restart == want.Restart && !w.hasOutdatedLaunch(want) && !restores {
+		replacesShim := w.mustReplaceShim()
+		if w.have.VM.Restart == want.Restart && !w.hasOutdatedLaunch(want) && !restores && !replacesShim {
 			if err := errors.Join(rulesErr, w.notePack(want.Pack), w.syncSSHKeys(ctx, want.Guest.SSHKeys), w.syncSecrets(ctx, want), w.syncLabel(ctx)); err != nil {
 				return false, w.m.cfg.Backoff, err
 			}
@@ -122,6 +123,9 @@ func (w *worker) stepWithDisks(ctx context.Context) (gone bool, retry time.Durat
 		}
 		if err := w.stopVM(ctx); err != nil {
 			return false, w.m.cfg.Backoff, err
+		}
+		if replacesShim {
+			w.m.emitEvent(Event{ID: w.id, Kind: ShimReplaced})
 		}
 		w.resetBackoff()
 	}

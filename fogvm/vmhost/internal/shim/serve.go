@@ -130,7 +130,7 @@ func (s *shim) handleRequest(ctx context.Context, c *shimwire.Conn) {
 		s.setLease(req.Until)
 		s.sendReply(c, nil)
 	default:
-		s.sendReply(c, fmt.Errorf("unknown operation %q", req.Op))
+		s.sendReply(c, fmt.Errorf("%w %q", shimwire.ErrUnknownOp, req.Op))
 	}
 }
 

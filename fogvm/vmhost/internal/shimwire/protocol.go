@@ -274,6 +274,8 @@ func Open(ctx context.Context, dir string, req Request) (*Conn, error) {
 		err = fmt.Errorf("%w: %w", ErrNotRunning, err)
 	case codes.Of(reply.Err()) == codes.PortClosed:
 		err = fmt.Errorf("%w: %s", ErrPortClosed, reply.Error)
+	case reply.Error == fmt.Sprintf("%v %q", ErrUnknownOp, req.Op):
+		err = ErrUnknownOp
 	case reply.Error != "":
 		err = reply.Err()
 	default:
@@ -285,6 +287,9 @@ func Open(ctx context.Context, dir string, req Request) (*Conn, error) {
 
 // ErrNotRunning means that the VM exists but is not up.
 var ErrNotRunning = errors.New("VM is not running")
+
+// ErrUnknownOp means that the shim's version lacks the operation. The shims of all versions answer with this text.
+var ErrUnknownOp = errors.New("unknown operation")
 
 // Disks and volumes grow while the guest runs. Each step is idempotent. If one fails, the VM is
 // restarted, which also enlarges them.

@@ -44,6 +44,7 @@ const (
 	kindVMEnded       = "vm-ended"
 	kindVMFailed      = "vm-not-started"
 	kindRebooted      = "vm-rebooted"
+	kindUpgraded      = "vm-upgraded"
 	kindSecrets       = "secrets-changed"
 	kindDiskBack      = "disk-back"
 	kindRestored      = "restored"
@@ -205,6 +206,8 @@ func (c *Recorder) RecordVMEvent(v vmhost.Event) {
 		e.Kind, e.Text = kindRebooted, fmt.Sprintf("saw %s reboot itself", replicaName(r))
 	case vmhost.ProgramKilled:
 		e.Kind, e.Text = history.KindProgramKilled, fmt.Sprintf("killed the program of %s: %s", replicaName(r), v.Reason)
+	case vmhost.ShimReplaced:
+		e.Kind, e.Text = kindUpgraded, fmt.Sprintf("restarts the VM of %s once, with its disks, because a version of formd before bac285a6 started it", replicaName(r))
 	case vmhost.NewSecrets:
 		e.Kind, e.Text = kindSecrets, fmt.Sprintf("gave %s its changed secrets: %s", replicaName(r), v.Reason)
 	case vmhost.DiskRestored:
@@ -255,7 +258,7 @@ func (c *Recorder) RecordVMEvent(v vmhost.Event) {
 	}
 	switch v.Kind {
 	case vmhost.Started:
-	case vmhost.OnBridge, vmhost.Woke, vmhost.PortBlocked, vmhost.EgressRefused, vmhost.Rebooted, vmhost.NewSecrets, vmhost.DiskRestored, vmhost.VolumesRestored:
+	case vmhost.OnBridge, vmhost.Woke, vmhost.PortBlocked, vmhost.EgressRefused, vmhost.Rebooted, vmhost.ShimReplaced, vmhost.NewSecrets, vmhost.DiskRestored, vmhost.VolumesRestored:
 		c.cfg.Logger.Info("this node "+e.Text, "instance", r.Instance, "instance_name", r.Name, "slot", r.Slot)
 	default:
 		c.cfg.Logger.Warn("this node "+e.Text, "instance", r.Instance, "instance_name", r.Name, "slot", r.Slot, "cause", v.Cause)
