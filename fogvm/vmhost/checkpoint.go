@@ -85,15 +85,11 @@ func (c volumeCopier) CopyVolumes(ctx context.Context, r disks.CopyRequest) (dis
 	if r.Stop {
 		err = errors.Join(err, c.w.stopVM(ctx))
 	}
-	if r.Name == "" && !reply.Disk && reply.Error != "" {
-		err = errors.New("an older version of formd started the VM, so its disk can be copied only after form restart")
-	}
-	return disks.Copy{Whole: reply.Whole, Raw: reply.Raw, Disk: reply.Disk, DiskWhole: reply.DiskWhole,
-		Unchanged: reply.Unchanged, WantsDraft: reply.WantsDraft}, err
+	return disks.Copy{Whole: reply.Whole, Raw: reply.Raw, DiskWhole: reply.DiskWhole, Unchanged: reply.Unchanged, WantsDraft: reply.WantsDraft}, err
 }
 
-// copyVolumes asks a shim for a copy and waits until the copy is complete. Older versions of form
-// match on the phrase "it ended meanwhile".
+// copyVolumes asks a shim for a copy and waits until the copy is complete. codes.FromText
+// matches on the phrase "it ended meanwhile".
 func copyVolumes(ctx context.Context, inst runningVM, ask shimwire.Request) (done shimwire.Reply, err error) {
 	conn, err := inst.open(ctx, ask)
 	if err != nil {

@@ -10,7 +10,7 @@ import (
 )
 
 // The release checkpoint contains the old program's last writes: if the shim makes the final copy,
-// if the shim is too old for that, and if the VM was already stopped.
+// if that copy fails, and if the VM was already stopped.
 func TestReleaseKeepsTheLastWrites(t *testing.T) {
 	for name, prepare := range map[string]func(t *testing.T, r *rig, m *managed){
 		"copied by the shim":    func(*testing.T, *rig, *managed) {},

@@ -123,7 +123,7 @@ func (m *Manager) mostVolumeBytes(want vmspec.VM, has vmspec.Size) uint64 {
 }
 
 // TakeCheckpointWithDisk is TakeCheckpoint for the volumes, if the VM has any, and the disk, at one
-// moment. It leaves the disk out if the VM has none yet, or if an older version started the VM.
+// moment. It leaves the disk out if the VM has none yet.
 func (m *Manager) TakeCheckpointWithDisk(ctx context.Context, id, name, why string) error {
 	return m.disks.TakeCheckpointWithDisk(ctx, id, name, why)
 }

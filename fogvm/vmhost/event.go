@@ -43,7 +43,6 @@ const (
 	NotOnBridge EventKind = "not-on-bridge" // the network gave no address, or withdrew it
 
 	PortBlocked EventKind = "port-blocked" // a stranger's guest tried to reach a closed port; Reason is the address
-	NotLimited  EventKind = "not-limited"  // a stranger's guest runs under a shim that knows no limits
 
 	Woke        EventKind = "woke"         // Reason is Status.WokenBy
 	SleepFailed EventKind = "sleep-failed" // it stays awake, or has lost its saved memory

@@ -60,7 +60,7 @@ type Fake struct {
 	Changes func() ([]byte, error)
 
 	// fault, if set, is called with the VM's ID before an operation ("adopt", "watch", "authorize",
-	// "secrets", "last-copy", "last-disk", and the steps of a move in fake_move.go). An error makes the operation fail.
+	// "secrets", "last-copy", and the steps of a move in fake_move.go). An error makes the operation fail.
 	fault func(op, id string) error
 	// atEnd, if set, simulates the last actions of a VM's program when it is asked to stop.
 	atEnd func(id string)
@@ -465,9 +465,7 @@ func (v *fakeVM) open(ctx context.Context, req shimwire.Request) (net.Conn, erro
 			_ = shimwire.NewConn(theirs).WriteLine(v.copyVolumes(req)) // the client may be gone
 		case req.Op == shimwire.OpStop:
 			if v.stop(context.Background(), req.Force) == nil && v.f.faultOf("last-copy", v.vm.ID) == nil {
-				reply := v.copyVolumes(req)
-				reply.Disk = reply.Disk && v.f.faultOf("last-disk", v.vm.ID) == nil
-				_ = shimwire.NewConn(theirs).WriteLine(reply)
+				_ = shimwire.NewConn(theirs).WriteLine(v.copyVolumes(req))
 			}
 		case req.Op == shimwire.OpUsage:
 			_ = shimwire.NewConn(theirs).WriteLine(v.meter.Reading()) // the client may be gone
@@ -491,7 +489,7 @@ func (v *fakeVM) open(ctx context.Context, req shimwire.Request) (net.Conn, erro
 }
 
 func (v *fakeVM) copyVolumes(req shimwire.Request) shimwire.Reply {
-	dir, reply := disks.VolumeDir(v.dir), shimwire.Reply{Whole: true, Raw: true, Disk: req.DiskName != "", DiskWhole: true}
+	dir, reply := disks.VolumeDir(v.dir), shimwire.Reply{Whole: true, Raw: true, DiskWhole: true}
 	from := map[string]string{req.Name: filepath.Join(dir, rundir.DiskFile), req.DiskName: filepath.Join(v.dir, rundir.DiskFile)}
 	delete(from, "")
 	err := disks.CheckCopiesFit(slices.Collect(maps.Values(from)), req.Room)

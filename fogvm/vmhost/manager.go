@@ -447,7 +447,6 @@ func (m *Manager) RunUntil(ctx context.Context, id string, until time.Duration) 
 }
 
 // Pause ends the lease of a started, fenced VM. The VM pauses at once, until RunUntil resumes it.
-// Shims of released versions ignore the request, and pause the VM when its lease ends.
 func (m *Manager) Pause(ctx context.Context, id string) error {
 	inst, err := m.findRunning(id)
 	if err != nil {

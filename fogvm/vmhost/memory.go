@@ -136,7 +136,7 @@ func (w *worker) tellOfMemory(ctx context.Context, req shimwire.Request) {
 	defer cancel()
 	if inst := w.currentVM(); inst != nil {
 		if err := inst.call(ctx, req); err != nil {
-			w.m.log.Debug("cannot tell a guest of the host's memory", "instance", w.id, "err", err) // it boots, or its shim is older
+			w.m.log.Debug("cannot tell a guest of the host's memory", "instance", w.id, "err", err) // it boots
 		}
 	}
 }

@@ -2,8 +2,6 @@ package vmhost
 
 import (
 	"context"
-	"errors"
-	"fmt"
 	"net/netip"
 	"sync"
 	"time"
@@ -61,7 +59,7 @@ func (m *Manager) followLimits(ctx context.Context) {
 			if ok && followed[shim] == nil {
 				whileCurrent, cancel := context.WithCancel(ctx)
 				followed[shim] = cancel
-				streams.Go(func() { shim.followLimits(ctx, whileCurrent, w) })
+				streams.Go(func() { shim.followLimits(ctx, whileCurrent) })
 			}
 		}
 		for shim, cancel := range followed { // any order: independent
@@ -77,21 +75,16 @@ func (m *Manager) followLimits(ctx context.Context) {
 }
 
 // followLimits opens streams until whileCurrent ends. Each lasts until the shim or ctx ends.
-func (i *shimHandle) followLimits(ctx, whileCurrent context.Context, w *worker) {
+func (i *shimHandle) followLimits(ctx, whileCurrent context.Context) {
 	defer panics.Contain(panics.Stream, nil)
 	guest := flowlog.Guest{VM: i.vm.ID, Name: i.vm.Guest.Hostname, Owner: i.vm.OwnerKey}
 	for {
 		c, err := i.open(ctx, shimwire.Request{Op: shimwire.OpLimits})
-		switch {
-		case err == nil:
-			if err = i.q.sharer.Follow(ctx, c, guest); err == nil {
-				return
-			}
-		case !errors.Is(err, ErrNotRunning) && !errors.Is(err, context.DeadlineExceeded) && ctx.Err() == nil: // it does not know the request
-			st := w.currentStatus()
-			i.q.sharer.FollowOlder(whileCurrent, guest, fmt.Sprint(guest.VM, " process ", st.ShimPID), st.StartedAt, func() {
-				w.m.emitEvent(Event{ID: w.id, Kind: NotLimited})
-			})
+		if err == nil {
+			err = i.q.sharer.Follow(ctx, c, guest)
+		}
+		if err == nil {
+			return
 		}
 		if !wakeup.Sleep(whileCurrent, limitsRetry) {
 			return

@@ -4,12 +4,9 @@ import (
 	"cmp"
 	"context"
 	"errors"
-	"fmt"
-	"io/fs"
 	"maps"
 	"path/filepath"
 	"slices"
-	"sync"
 	"time"
 
 	"golang.org/x/sync/errgroup"
@@ -18,8 +15,6 @@ import (
 	"github.com/formthefog/formation/fogvm/vmhost/internal/meter"
 	"github.com/formthefog/formation/fogvm/vmhost/internal/rundir"
 	"github.com/formthefog/formation/fogvm/vmhost/internal/shimwire"
-	"github.com/formthefog/formation/fogvm/vmhost/vmspec"
-	"github.com/formthefog/formation/internal/durable"
 )
 
 type (
@@ -43,11 +38,11 @@ func (m *Manager) ReadUsage(ctx context.Context) ([]VMUsage, error) {
 	m.mu.Lock()
 	workers := m.allWorkers()
 	m.mu.Unlock()
-	live, errs := make([]VMUsage, len(workers)), make([]error, len(workers))
+	live := make([]VMUsage, len(workers))
 	var asking errgroup.Group
 	asking.SetLimit(scanAtOnce)
 	for i, w := range workers {
-		asking.Go(func() error { live[i], errs[i] = w.readUsage(ctx); return nil })
+		asking.Go(func() error { live[i] = w.readUsage(ctx); return nil })
 	}
 	waitErr := asking.Wait()
 	saved, err := meter.Load(filepath.Join(m.cfg.Dir, rundir.UsageDir))
@@ -63,13 +58,13 @@ func (m *Manager) ReadUsage(ctx context.Context) ([]VMUsage, error) {
 			known.Counters, known.Running, known.Ready = r.Counters, r.Running, r.Ready
 			known.MemoryByteSeconds, known.ResidentBytes = r.MemoryByteSeconds, r.ResidentBytes
 			byRun[r.Run] = known
-		case r.Run != "" && !isSaved && (m.cfg.Driver == DriverFake || workers[i].olderShim.hasRun(r.Run)):
+		case r.Run != "" && !isSaved && m.cfg.Driver == DriverFake:
 			byRun[r.Run] = r
 		}
 	}
 	return slices.SortedFunc(maps.Values(byRun), func(a, b VMUsage) int {
 		return cmp.Or(cmp.Compare(a.VM, b.VM), cmp.Compare(a.Run, b.Run))
-	}), errors.Join(append(errs, waitErr, err)...)
+	}), errors.Join(waitErr, err)
 }
 
 // ForgetUsage deletes the reading of a run that has ended.
@@ -82,58 +77,19 @@ func (m *Manager) ForgetUsage(run string) error {
 func (m *Manager) MeasureStorage() ([]Storage, error) { return disks.MeasureStorage(m.cfg.Dir) }
 
 // readUsage returns the zero reading if no VM runs, or if its shim does not answer.
-func (w *worker) readUsage(ctx context.Context) (r VMUsage, err error) {
+func (w *worker) readUsage(ctx context.Context) (r VMUsage) {
 	inst := w.currentVM()
 	if inst == nil {
-		return r, nil
+		return r
 	}
 	c, err := inst.open(ctx, shimwire.Request{Op: shimwire.OpUsage})
-	if errors.Is(err, ErrNotRunning) || ctx.Err() != nil && err != nil {
-		return r, nil
-	}
-	if err != nil { // only a shim that does not know the request refuses it
-		return w.olderShim.readUsage(w.dir, w.currentStatus())
+	if err != nil {
+		return r
 	}
 	defer c.Close()
 	defer context.AfterFunc(ctx, func() { c.Close() })()
 	if shimwire.NewConn(c).ReadLine(&r) != nil {
-		return VMUsage{}, nil
+		return VMUsage{}
 	}
-	return r, nil
-}
-
-// outsideMeter measures the VM of a shim that has no meter, from QEMU's process. It counts from its first
-// reading, and begins a new run with each QEMU.
-type outsideMeter struct {
-	mu       sync.Mutex
-	meter    *meter.Meter
-	pid      int
-	firstCPU time.Duration
-}
-
-func (o *outsideMeter) hasRun(run string) bool {
-	o.mu.Lock()
-	defer o.mu.Unlock()
-	return o.meter != nil && o.meter.Reading().Run == run
-}
-
-func (o *outsideMeter) readUsage(dir string, st vmspec.Status) (VMUsage, error) {
-	o.mu.Lock()
-	defer o.mu.Unlock()
-	cpu, resident, err := meter.MeasureProcess(st.PID)
-	if errors.Is(err, fs.ErrNotExist) {
-		return VMUsage{}, nil
-	}
-	if err == nil && o.pid != st.PID {
-		var spec vmspec.Spec
-		if err = durable.ReadJSON(filepath.Join(dir, rundir.SpecFile), &spec); err == nil {
-			o.meter, o.pid, o.firstCPU = rundir.NewMeter(spec.VM, meter.Partial), st.PID, cpu
-		}
-	}
-	if err != nil {
-		return VMUsage{}, fmt.Errorf("measure %s: %w", st.ID, err)
-	}
-	o.meter.SetState(true, st.Ready)
-	o.meter.Record(meter.Counters{CPU: cpu - o.firstCPU}, resident)
-	return o.meter.Reading(), nil
+	return r
 }

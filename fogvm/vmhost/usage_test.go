@@ -2,9 +2,7 @@ package vmhost
 
 import (
 	"context"
-	"errors"
 	"net"
-	"os"
 	"path/filepath"
 	"testing"
 
@@ -12,7 +10,6 @@ import (
 	"github.com/formthefog/formation/fogvm/vmhost/internal/rundir"
 	"github.com/formthefog/formation/fogvm/vmhost/internal/shimwire"
 	"github.com/formthefog/formation/fogvm/vmhost/vmspec"
-	"github.com/formthefog/formation/internal/durable"
 	"github.com/formthefog/formation/internal/testing/testwait"
 )
 
@@ -47,28 +44,6 @@ func TestARunIsCountedAcrossManagersAndAfterItsVMIsGone(t *testing.T) {
 	}
 	must(t, m.ForgetUsage(last.Run))
 	m.readUsage(t, 0)
-}
-
-// releasedShim refuses every request, as the shims of released versions do with shimwire.OpUsage.
-type releasedShim struct{ runningVM }
-
-func (releasedShim) open(context.Context, shimwire.Request) (net.Conn, error) {
-	return nil, errors.New(`usage: unknown operation "usage"`)
-}
-
-func TestTheVMOfAnOlderShimIsMeasuredInPart(t *testing.T) {
-	w := &worker{dir: t.TempDir(), inst: releasedShim{}, status: vmspec.Status{PID: os.Getpid(), Ready: true}}
-	must(t, durable.WriteJSON(filepath.Join(w.dir, rundir.SpecFile), vmspec.Spec{VM: vmspec.VM{ID: "web-0", VCPU: 2}}))
-	first, err := w.readUsage(t.Context())
-	if err != nil || first.Source != meter.Partial || first.VCPU != 2 || first.CPU != 0 || first.ResidentBytes == 0 {
-		t.Fatalf("the first reading is %+v (%v)", first, err)
-	}
-	testwait.Until(t, fakeRig(t).patience, "this process to use CPU time", func() bool {
-		for range 100 {
-			first, err = w.readUsage(t.Context())
-		}
-		return err == nil && first.CPU > 0 && first.Ready > 0
-	})
 }
 
 // lyingShim answers shimwire.OpUsage with whatever it likes.

@@ -40,8 +40,6 @@ type worker struct {
 	done      chan struct{} // closed when the run loop has ended
 	moving    sync.RWMutex  // locked while the directory of the next VM becomes dir
 
-	olderShim outsideMeter
-
 	// Only the run loop touches these.
 	have      *vmspec.Spec        // the definition that dir was last prepared for; nil: none
 	owner     string              // the last known VM.OwnerKey

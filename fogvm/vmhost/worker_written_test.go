@@ -148,7 +148,6 @@ func TestCheckpointOfAReleaseHasTheDisksLastWrites(t *testing.T) {
 		"running with volumes":            {hadData: true, hasVolumes: true},
 		"stopped":                         {hadData: true, isStopped: true},
 		"its shim fails to copy":          {hadData: true, fault: "last-copy"},
-		"its shim leaves the disk out":    {hadData: true, hasVolumes: true, fault: "last-disk"},
 		"first data at its stop":          {},
 		"first data at its stop, volumes": {hasVolumes: true},
 	} {

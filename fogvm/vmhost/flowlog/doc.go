@@ -55,7 +55,7 @@ const (
 	NotKept     Cause = "not-kept"    // before the log began, or more than Retention ago
 	Overflow    Cause = "overflow"    // the guest's shim had no room for the flows while formd did not read them
 	Interrupted Cause = "interrupted" // the shim or the host ended before the flows were saved
-	OlderShim   Cause = "older-shim"  // the guest's shim reports no flows
+	OlderShim   Cause = "older-shim"  // only in stored logs: the guest's shim reported no flows
 	Damaged     Cause = "damaged"     // a part of the log is unreadable
 )
 

@@ -48,7 +48,7 @@ func (r *rig) pass(d time.Duration) {
 }
 
 func (r *rig) attach(name string) *Source {
-	return r.Attach("run of "+name, Guest{VM: name + "-0", Name: name, Owner: strings.Repeat("k", 52)}, time.Now(), false)
+	return r.Attach("run of "+name, Guest{VM: name + "-0", Name: name, Owner: strings.Repeat("k", 52)}, time.Now())
 }
 
 func flowNow(from, to string) Flow {
@@ -197,11 +197,32 @@ func TestFloodHidesNothingAndStaysInTheBudget(t *testing.T) {
 	})
 }
 
+// Version bac285a6 stored such a run for a shim that reported no flows.
+func TestAStoredRunWithoutFlowsIsAGap(t *testing.T) {
+	withLog(t, func(r *rig) {
+		start := time.Now()
+		r.attach("old")
+		path := filepath.Join(r.dir, stateFile)
+		text, err := os.ReadFile(path)
+		if err == nil {
+			err = os.WriteFile(path, []byte(strings.Replace(string(text), `"saved":`, `"older":true,"saved":`, 1)), 0o600)
+		}
+		if err != nil {
+			r.Fatal(err)
+		}
+		<-time.After(time.Hour)
+		for range 3 { // from the state, and then from the day's file
+			r.reopen()
+			r.want("192.0.2.7:22", start.Add(30*time.Minute), "gap older-shim old")
+			r.pass(returnTime + time.Minute)
+		}
+	})
+}
+
 func TestGapsNameTheirGuest(t *testing.T) {
 	withLog(t, func(r *rig) {
 		const address = "192.0.2.7:22"
 		start := time.Now()
-		r.Attach("older", Guest{VM: "old-0", Name: "old"}, start, true)
 		killed, returns, ended := r.attach("killed"), r.attach("returns"), r.attach("ended")
 		r.pass(20 * time.Minute)
 		for _, s := range []*Source{killed, returns, ended} {
@@ -210,14 +231,14 @@ func TestGapsNameTheirGuest(t *testing.T) {
 		ended.AddOverflow(start, start.Add(time.Minute))
 		ended.Detach(true)
 		r.pass(time.Minute)
-		r.want(address, start, "gap overflow ended; gap older-shim old")
+		r.want(address, start, "gap overflow ended")
 
 		<-time.After(30 * time.Minute)
 		r.reopen()
 		r.attach("returns").Detach(true)
 		for range 2 { // while the runs may return, and afterwards
-			r.want(address, start.Add(40*time.Minute), "gap interrupted killed; gap older-shim old")
-			r.want(address, start.Add(10*time.Minute), "gap older-shim old")
+			r.want(address, start.Add(40*time.Minute), "gap interrupted killed")
+			r.want(address, start.Add(10*time.Minute), "")
 			r.pass(returnTime + time.Minute)
 		}
 		r.reopen()

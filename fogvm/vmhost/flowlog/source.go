@@ -10,7 +10,7 @@ import (
 type run struct {
 	Guest Guest     `json:"guest"`
 	Saved time.Time `json:"saved"`           // the files have all flows before this time
-	Older bool      `json:"older,omitempty"` // see OlderShim
+	Older bool      `json:"older,omitempty"` // only a stored state has it; see OlderShim
 
 	pending         record
 	heard           time.Time // like Saved, with pending
@@ -37,7 +37,7 @@ func (r *run) openGap(now time.Time) (gap Gap, ok bool) {
 	if !r.left.IsZero() {
 		gap.To = r.left
 	}
-	return gap, !r.closed && (r.Older || !r.left.IsZero() || now.Sub(r.heard) > returnTime)
+	return gap, !r.closed && (!r.left.IsZero() || now.Sub(r.heard) > returnTime)
 }
 
 func (l *Log) closeLeftRuns(now time.Time) {
@@ -65,14 +65,14 @@ type Source struct {
 	run *run
 }
 
-// Attach begins or continues the run with this ID. A new run answers for the flows after since. If older
-// is true, its shim reports nothing, and its whole life is a gap. A run has one Source at a time.
-func (l *Log) Attach(id string, guest Guest, since time.Time, older bool) *Source {
+// Attach begins or continues the run with this ID. A new run answers for the flows after since.
+// A run has one Source at a time.
+func (l *Log) Attach(id string, guest Guest, since time.Time) *Source {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	r := l.state.Runs[id]
 	if r == nil {
-		r = &run{Guest: guest, Saved: since, heard: since, Older: older}
+		r = &run{Guest: guest, Saved: since, heard: since}
 		l.state.Runs[id], l.dirty = r, true
 	}
 	r.left, r.closed = time.Time{}, false

@@ -29,7 +29,6 @@ func (k *keeper) recordBoot() {
 	if k.vm.fellBack {
 		rundir.WriteMark(dir, rundir.HangFile, k.log)
 	} else if k.spec.Accel == "kvm" {
-		rundir.WriteMark(dir, rundir.BootedFile, k.log) // keepers of older versions read only this one
 		rundir.WriteMark(dir, rundir.ProvenFile, k.log)
 	}
 }

@@ -30,7 +30,7 @@ type Status struct {
 	Ready   bool   `json:"ready"`
 	// Reason is a text for users: "entrypoint exited with code 2: …".
 	Reason string `json:"reason,omitempty"`
-	// Why is the code of Reason. The Manager derives it if an older shim gives none.
+	// Why is the code of Reason. The Manager derives it if a status, such as a stored one, has none.
 	Why codes.Why `json:"why,omitzero"`
 	// Accel is "kvm", "tcg" or "fake"; empty before the first launch.
 	Accel string `json:"accel,omitempty"`
@@ -65,12 +65,10 @@ type Status struct {
 	UnsyncedSeconds int `json:"unsynced_s,omitempty"`
 	// MeshFollows is true if the guest follows its peers when they move.
 	MeshFollows bool `json:"mesh_follows,omitempty"`
-	// MeshTakesLarge is true if the shim knows MeshLocation.Large.
+	// MeshTakesLarge is true for every guest on the mesh. Only formd of version bac285a6 reads it.
 	MeshTakesLarge bool `json:"mesh_takes_large,omitempty"`
 	// MeshProblem explains why the guest is not on the mesh, or rejects data from its host.
 	MeshProblem string `json:"mesh_problem,omitempty"`
-	// CanChangeShims is true if the guest's agent accepts another shim, as a live move requires.
-	CanChangeShims bool `json:"can_change_shims,omitempty"`
 
 	// BridgeAddress is the guest's address on the operator's bridge, such as 192.168.1.20/24.
 	// BridgeProblem explains why it has none. Both are empty without a bridge and during the boot.

@@ -66,7 +66,7 @@ func (s *Store) TakeCheckpoint(ctx context.Context, id, name, why string) error 
 }
 
 // TakeCheckpointWithDisk is TakeCheckpoint for the volumes, if the VM has any, and the disk. It
-// leaves the disk out if the VM has none yet, or runs in the shim of an older version.
+// leaves the disk out if the VM has none yet.
 func (s *Store) TakeCheckpointWithDisk(ctx context.Context, id, name, why string) error {
 	return s.takeRequested(ctx, id, name, why, copyWithDisk)
 }
@@ -161,9 +161,6 @@ func (s *Store) takeCheckpoint(ctx context.Context, c Checkpoint, mode copyMode)
 	if err != nil {
 		return false, fmt.Errorf("copy the volumes: %w", err)
 	}
-	if withDisk && job.ask.Stop && replica.VM != nil && !copied.Disk {
-		return false, errors.New("the VM's shim has left the disk out of its last copy")
-	}
 	durable.CrashPoint("volumes copied")
 	if newest, found, err := job.findStandIn(next.Checkpoint); err != nil {
 		return false, err
@@ -197,7 +194,7 @@ func (j copyJob) findStandIn(next Checkpoint) (newest savedCheckpoint, found boo
 		}
 		newest = p.chain[0]
 		files, err := changesIn(j.dir, p.part) // a draft may lie below the copy
-		if err != nil || len(files) == 0 {     // its shim cannot copy that part
+		if err != nil || len(files) == 0 {
 			return newest, false, err
 		}
 		for _, file := range files {

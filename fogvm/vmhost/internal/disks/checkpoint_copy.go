@@ -111,7 +111,7 @@ func (s *Store) copyRunning(ctx context.Context, j copyJob, vm RunningVM) (copie
 		copied, err = s.copyAfterDraft(ctx, j, vm, copied)
 	}
 	for _, p := range j.parts {
-		if err != nil || p.part == diskPart && !copied.Disk {
+		if err != nil {
 			break
 		}
 		if copied.Unchanged {

@@ -11,7 +11,7 @@ import (
 
 // A release checkpoint contains everything that the old program wrote before it ended. Most data is
 // copied while the program runs. Then the VM stops and its shim copies the rest; see
-// CopyRequest.Stop. If the shim or QEMU is too old for that and the disk is small, the Store
+// CopyRequest.Stop. If that copy fails and the disk is small, the Store
 // compares the disk with the checkpoint instead.
 
 const (

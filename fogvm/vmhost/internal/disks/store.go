@@ -9,7 +9,7 @@
 //   - Volumes, and a disk in use that has data, are kept for a while after their instance was deleted. A restore saves the content that
 //     it replaces as a checkpoint.
 //   - A copy of one VM's volumes delays that of another only if both do not fit on the host's disk.
-//   - The names of files and folders never change, because older shims use them too.
+//   - The names of files and folders never change, because they are stored, and running shims use them too.
 //
 // It does not guarantee that set-aside disks and automatic checkpoints stay: they are deleted early
 // when the host's disk is nearly full. It never reads the file system inside a disk.
@@ -98,12 +98,10 @@ type CopyRequest struct {
 
 // Copy describes the file that a VM wrote.
 type Copy struct {
-	Whole bool // the whole disk, not only the changes
-	Raw   bool // a raw disk, not a qcow2 image
-	// Disk is false if the VM ignored CopyRequest.DiskName, as the shim of an older version does.
-	// DiskWhole is like Whole.
-	Disk, DiskWhole bool
-	Unchanged       bool // there are no files, because nothing has changed since the earlier copy
+	Whole     bool // the whole disk, not only the changes
+	Raw       bool // a raw disk, not a qcow2 image
+	DiskWhole bool // like Whole, for CopyRequest.DiskName
+	Unchanged bool // there are no files, because nothing has changed since the earlier copy
 	// WantsDraft means that there are no files. For the disks that Whole and DiskWhole name, the VM has begun to track
 	// the changes since Mark. Their files have all that the guest had written until then.
 	WantsDraft bool

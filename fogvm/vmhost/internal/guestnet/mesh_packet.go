@@ -11,8 +11,7 @@ import (
 	"github.com/formthefog/formation/fogvm/guestwire"
 )
 
-// maxDatagram is the largest datagram between two hosts. It fits their Ethernet, and the released versions of
-// formd and the shim end a MeshPort that carries a larger one.
+// maxDatagram is the largest datagram between two hosts. It fits their Ethernet.
 const maxDatagram = 1500 - header.IPv4MinimumSize - header.UDPMinimumSize
 
 // maxLargeDatagram is the largest between two guests of one host. WireGuard adds 32 bytes.

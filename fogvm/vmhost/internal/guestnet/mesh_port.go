@@ -30,7 +30,7 @@ type MeshPort struct {
 type MeshLocation struct {
 	Key [32]byte
 	At  netip.AddrPort
-	// Large allows large datagrams to At. The shims of released versions end a port that carries it.
+	// Large allows large datagrams to At.
 	Large bool
 }
 

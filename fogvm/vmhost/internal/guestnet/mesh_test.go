@@ -315,10 +315,10 @@ func TestLargeDatagramsGoOnlyWhereFormdAllowsThem(t *testing.T) {
 	r.mesh.interceptFrame(fromGuest(large, told[1].At))
 	receives(t, port, large, near)
 
-	older := r.formd()
+	next := r.formd() // it has allowed none yet
 	r.mesh.interceptFrame(fromGuest(large, told[1].At))
 	r.mesh.interceptFrame(fromGuest("small", told[1].At))
-	receives(t, older, "small", near)
+	receives(t, next, "small", near)
 }
 
 // A formd that does not read blocks neither the guest nor the next formd.

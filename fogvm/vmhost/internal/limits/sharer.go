@@ -124,16 +124,6 @@ func (s *Sharer) divide() (busy bool) {
 	return busy
 }
 
-// FollowOlder notes in the log that a guest's shim has no Limiter, if its owner is a stranger. It then calls warn. It
-// returns when ctx ends. run identifies the shim.
-func (s *Sharer) FollowOlder(ctx context.Context, guest flowlog.Guest, run string, since time.Time, warn func()) {
-	if s.policy.IsStranger(guest.Owner) {
-		warn()
-		defer s.policy.Flows.Attach(run, guest, since, true).Detach(false)
-	}
-	<-ctx.Done()
-}
-
 // ErrFollowed means that the Sharer has another stream to the same shim.
 var ErrFollowed = errors.New("the shim has a stream already")
 
@@ -158,7 +148,7 @@ func (s *Sharer) Follow(ctx context.Context, c net.Conn, guest flowlog.Guest) er
 		since = time.Now()
 	}
 	if !greeting.Since.IsZero() { // it may have flows, also if its owner is no stranger any more
-		f.source = s.policy.Flows.Attach(f.run, guest, since, false)
+		f.source = s.policy.Flows.Attach(f.run, guest, since)
 	}
 	var writing sync.WaitGroup
 	writing.Go(func() { s.sendUpdates(ctx, c, f) })
@@ -207,7 +197,7 @@ func (s *Sharer) nextUpdate(f *follower) (u update) {
 	u.Limits = s.FirstLimits(f.guest.Owner)
 	f.mu.Lock()
 	if f.source == nil && u.Limits != nil {
-		f.source = s.policy.Flows.Attach(f.run, f.guest, time.Now(), false)
+		f.source = s.policy.Flows.Attach(f.run, f.guest, time.Now())
 	}
 	if f.source != nil {
 		u.Saved = f.source.SavedMark()

@@ -29,8 +29,7 @@ import (
 // Values of Reading.Source.
 const (
 	Measured = "measured"
-	Partial  = "partial" // the shim has no meter; there are no counters of disks and network
-	Fake     = "fake"    // no VM runs; there are only times
+	Fake     = "fake" // no VM runs; there are only times
 )
 
 // Reading is what a VM has used during one run. A run includes the reboots of its guest.

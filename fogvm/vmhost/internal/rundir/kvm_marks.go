@@ -17,7 +17,7 @@ import (
 // can run launch.TryKVM's tiny VM but no real one. Each file names what its fact applies to.
 const (
 	HangFile   = ".kvm-hangs" // the ID of the host's boot
-	BootedFile = ".kvm-boots" // likewise
+	BootedFile = ".kvm-boots" // likewise; a data folder may have it in place of ProvenFile
 	// ProvenFile has the model of the processor. It outlives a reboot, after which all guests start at once, and slowly.
 	ProvenFile = ".kvm-proven"
 )

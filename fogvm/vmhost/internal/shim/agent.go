@@ -131,7 +131,7 @@ func (s *shim) configureAndFollow(ctx context.Context, conn *guestwire.Conn, cfg
 		}
 	}
 	s.updateStatus(func(st *vmspec.Status) {
-		st.AgentAt, st.CanChangeShims = cmp.Or(st.AgentAt, time.Now()), conn.Info().Marks().IsValid()
+		st.AgentAt = cmp.Or(st.AgentAt, time.Now())
 	})
 	s.log.Info("agent up", "kernel", conn.Info().Kernel, "guest_uptime_ms", conn.Info().UptimeMillis)
 	var err error

@@ -87,10 +87,8 @@ func (s *movingShim) DescribeMachine(ctx context.Context) (vmspec.Machine, error
 		if !wakeup.Wait(ctx, s.arrival.started) {
 			return vmspec.Machine{}, ctx.Err()
 		}
-	} else if st := s.currentStatus(); !st.Ready {
+	} else if !s.currentStatus().Ready {
 		return vmspec.Machine{}, livemove.Impossible.Because("its VM is not ready")
-	} else if !st.CanChangeShims {
-		return vmspec.Machine{}, livemove.Impossible.Because("its guest was started by an older version of formd")
 	}
 	s.mu.Lock()
 	s.m = s.qemu
@@ -177,7 +175,7 @@ func (s *shim) handOverGuest() (guestHandover, error) {
 	}
 	marks := agent.Info().Marks()
 	if !marks.IsValid() {
-		return guestHandover{}, errors.New("the guest's agent is too old for a live move")
+		return guestHandover{}, errors.New("the guest's agent has sent no valid mark for another host")
 	}
 	return guestHandover{marks, st.StartedAt, st.ReadyAt, st.StartedBeside, network.Connections(), s.egress.Lookups(), s.storedOutput.Load()}, nil
 }

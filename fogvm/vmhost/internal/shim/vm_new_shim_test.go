@@ -163,7 +163,7 @@ func TestGuestGoesOnWithAnotherShim(t *testing.T) {
 			next := lendVM(t, spec, m, "new", &handover)
 			testwait.Until(t, patience, "ready again", func() bool { return next.currentStatus().Ready })
 			t.Logf("ready after %v", time.Since(began))
-			if was, is := old.currentStatus(), next.currentStatus(); !is.CanChangeShims || is.SSHHostKey != was.SSHHostKey || !is.ReadyAt.Equal(was.ReadyAt) {
+			if was, is := old.currentStatus(), next.currentStatus(); is.SSHHostKey != was.SSHHostKey || !is.ReadyAt.Equal(was.ReadyAt) {
 				t.Errorf("the status was %+v, and is %+v", was, is)
 			}
 			if after := next.output(identity); after != before {

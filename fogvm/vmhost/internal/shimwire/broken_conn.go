@@ -17,7 +17,7 @@ import (
 // A connection into a guest passes through a unix socket between the shim and the Manager. Such a
 // socket cannot signal a reset, so a client could mistake a VM's death for the end of a response.
 // The shim therefore marks a broken connection with one extra byte that carries a file descriptor.
-// It does so only if the Manager's version understands the mark.
+// It does so only if the request has Marks.
 
 // markTimeout limits the wait for a client that does not read.
 const markTimeout = time.Second

@@ -14,18 +14,18 @@ import (
 	"github.com/formthefog/formation/internal/wakeup"
 )
 
-// A client reads all of the guest's data, and then sees either EOF or a reset. A client of an older
-// version sees EOF, without an extra byte.
+// A client reads all of the guest's data, and then sees either EOF or a reset. A client that has not
+// asked for the mark sees EOF, without an extra byte.
 func TestBrokenConnectionDiffersFromEOF(t *testing.T) {
 	const said = "half an answer"
 	for _, c := range []struct {
-		name        string
-		broken, old bool
-		want        error
+		name             string
+		broken, unmarked bool
+		want             error
 	}{
 		{"the guest hangs up", false, false, nil},
 		{"the connection breaks", true, false, syscall.ECONNRESET},
-		{"the connection breaks for an old client", true, true, nil},
+		{"the connection breaks without the mark", true, true, nil},
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			l, err := net.Listen("tcp", "127.0.0.1:0")
@@ -64,12 +64,12 @@ func TestBrokenConnectionDiffersFromEOF(t *testing.T) {
 				ends[i] = conn.(*net.UnixConn)
 			}
 			shim := NewConn(ends[0])
-			shim.Marks.Store(!c.old)
+			shim.Marks.Store(!c.unmarked)
 			var relay sync.WaitGroup
 			relay.Go(func() { Relay(shim, guest) })
 			defer relay.Wait() // it reads AnyFile, which another test replaces
 			client := NewConn(ends[1])
-			if !c.old {
+			if !c.unmarked {
 				client = NewConn(&markedConn{UnixConn: ends[1]})
 			}
 			defer client.Close()

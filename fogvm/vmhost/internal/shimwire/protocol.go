@@ -78,7 +78,7 @@ type Request struct {
 	// Op is one of the op constants.
 	Op   string `json:"op"`
 	Port int    `json:"port,omitempty"`
-	// Marks is true if the client of a dial understands markBroken.
+	// Marks asks the shim to use markBroken on the connection of a dial.
 	Marks bool                   `json:"marks,omitempty"`
 	Exec  *guestwire.ExecRequest `json:"exec,omitempty"`
 	Keys  []string               `json:"keys,omitempty"`
@@ -101,10 +101,10 @@ type Request struct {
 	Since string `json:"since,omitempty"`
 	Mark  string `json:"mark,omitempty"`
 	// DiskName and DiskSince are like Name and Since, for a copy of the VM's disk at the same moment.
-	// Name may then be empty. Shims of released versions ignore both.
+	// Name may then be empty.
 	DiskName  string `json:"disk_name,omitempty"`
 	DiskSince string `json:"disk_since,omitempty"`
-	// Speed limits a copy, in bytes per second. Shims of released versions ignore it.
+	// Speed limits a copy, in bytes per second.
 	Speed int64 `json:"speed,omitempty"`
 	// OffersDraft and Reply.WantsDraft are described at disks.CopyRequest.
 	OffersDraft bool `json:"offers_draft,omitempty"`
@@ -126,24 +126,23 @@ const (
 	OpDialUDP = "udp"    // datagrams to and from guest port Port, see guestnet.RelayDatagrams
 	OpExec    = "exec"   // exec frames
 	// OpStop ends the VM; the connection closes when the shim exits. With a Mark, the shim first
-	// copies the changes between Since and the guest's shutdown, like OpCopy. Shims of released
-	// versions make no copy, and send no second reply.
+	// copies the changes between Since and the guest's shutdown, like OpCopy.
 	OpStop      = "stop"
 	OpReboot    = "reboot"    // shuts the guest down and boots it again
 	OpAuthorize = "authorize" // replaces the owner's SSH keys in the guest
 	OpSecrets   = "secrets"   // replaces the guest's secrets
-	OpHold      = "hold"      // lets a fenced VM run until Until; endLease pauses it
+	OpHold      = "hold"      // lets a fenced VM run until Until; EndLease pauses it
 	OpCopy      = "copy"      // copies the volumes to the file Name beside them; a second reply has the result
-	OpFence     = "fence"     // replaces the fence; shims of released versions refuse it
-	OpSleep     = "sleep"     // replaces the rule for sleep; shims of released versions refuse it
+	OpFence     = "fence"     // replaces the fence
+	OpSleep     = "sleep"     // replaces the rule for sleep
 	OpHurry     = "hurry"     // see sleep.Gate.Hurry
-	OpLimits    = "limits"    // the stream between a limits.Sharer and the shim's Limiter; shims of released versions refuse it
+	OpLimits    = "limits"    // the stream between a limits.Sharer and the shim's Limiter
 	OpGrow      = "grow"      // enlarges the disks of the running guest to Grow
 	OpLog       = "log"       // one call of a logged.Remote
 	OpBeginLog  = "begin-log" // begins the log of a VM that has started beside another
 	OpMove      = "move"      // one step of a live move; see package movewire
-	OpUsage     = "usage"     // a line of JSON VMUsage; shims of released versions refuse it
-	OpHeadroom  = "headroom"  // passes Headroom to the guest; shims of released versions refuse it
+	OpUsage     = "usage"     // a line of JSON VMUsage
+	OpHeadroom  = "headroom"  // passes Headroom to the guest
 	OpMesh      = "mesh"      // the frames of a MeshPort
 	OpCustody   = "custody"   // one custody.Call to a confidential guest, and its Reply
 	OpOwner     = "owner"     // the bytes of an owner's stream to a confidential guest
@@ -153,10 +152,10 @@ const (
 // Reply is a shim's answer to a Request.
 type Reply struct {
 	Error string     `json:"error,omitempty"`
-	Code  codes.Code `json:"code,omitempty"`  // of Error; older shims give none
+	Code  codes.Code `json:"code,omitempty"`  // of Error
 	Whole bool       `json:"whole,omitempty"` // a full copy, not only the changes
 	Raw   bool       `json:"raw,omitempty"`   // a raw disk, not a qcow2 image
-	// Disk confirms that the shim has read Request.DiskName. DiskWhole is like Whole.
+	// Disk is true if the request has a DiskName. Only formd of version bac285a6 reads it. DiskWhole is like Whole.
 	Disk      bool `json:"disk,omitempty"`
 	DiskWhole bool `json:"disk_whole,omitempty"`
 	// Unchanged means that the shim has made no files, because its VM has slept since the earlier copy.

@@ -23,7 +23,7 @@ func TestErrorsOfShimsHaveCodes(t *testing.T) {
 	must(t, err)
 	for line, want := range map[string]codes.Code{
 		`{}`: "", string(reworded): codes.VMEnded,
-		`{"error": "` + qmp.ErrGone.Error() + `"}`:                                     codes.VMEnded, // older shims
+		`{"error": "` + qmp.ErrGone.Error() + `"}`:                                     codes.VMEnded, // the text implies the code
 		`{"error": "guest port 80: ` + (&tcpip.ErrConnectionRefused{}).String() + `"}`: codes.PortClosed,
 	} {
 		var reply Reply

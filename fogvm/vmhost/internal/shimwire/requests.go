@@ -12,8 +12,7 @@ import (
 	"github.com/formthefog/formation/internal/panics"
 )
 
-// EndLease, sent instead of a time, ends the lease at once. Shims of released versions ignore it,
-// and pause their VM when the lease ends.
+// EndLease, sent instead of a time, ends the lease at once.
 const EndLease = -1
 
 // NewLeaseEnd returns the end of a lease after a request for until. Only EndLease can shorten it.

@@ -60,7 +60,7 @@ type stationInputs struct {
 }
 
 func (a stationInputs) equals(b stationInputs) bool {
-	return a.view == b.view && slices.Equal(a.dead, b.dead) && maps.EqualFunc(a.guests, b.guests, func(a, b meshGuest) bool { return a.key == b.key && a.takesLarge == b.takesLarge })
+	return a.view == b.view && slices.Equal(a.dead, b.dead) && maps.EqualFunc(a.guests, b.guests, func(a, b meshGuest) bool { return a.key == b.key })
 }
 
 // GuestMesh returns the mesh settings that the reconciler passes to guests.
@@ -137,9 +137,8 @@ func (s *guestStations) run(ctx context.Context) {
 
 // meshGuest is a local guest that has a mesh key.
 type meshGuest struct {
-	claim      crdt.Claim
-	key        wgtypes.Key
-	takesLarge bool
+	claim crdt.Claim
+	key   wgtypes.Key
 }
 
 // runningGuests returns this node's guests by VM ID.
@@ -162,11 +161,11 @@ func (s *guestStations) runningGuests(v *crdt.View) map[string]meshGuest {
 		c, claimed := s.claims[vm.ID]
 		key, err := wgtypes.ParseKey(vm.MeshKey)
 		if claimed && err == nil && vm.ShimPID != 0 {
-			out[vm.ID] = meshGuest{c, key, vm.MeshTakesLarge}
+			out[vm.ID] = meshGuest{c, key}
 		}
 		if next := vm.Next; claimed && next != nil && next.ShimPID != 0 {
 			if key, err := wgtypes.ParseKey(next.MeshKey); err == nil {
-				out[vmhost.NextID(vm.ID)] = meshGuest{c, key, next.MeshTakesLarge}
+				out[vmhost.NextID(vm.ID)] = meshGuest{c, key}
 			}
 		}
 	}
@@ -189,9 +188,9 @@ func (s *guestStations) syncGuests(ctx context.Context, v *crdt.View, links map[
 		}
 	}
 	stations := make(map[string]carrier.Station, len(guests))
-	hosts, takesLarge := map[stmt.Key]bool{}, map[wgtypes.Key]bool{}
+	hosts, isLocal := map[stmt.Key]bool{}, map[wgtypes.Key]bool{}
 	for _, g := range guests { // any order: independent
-		takesLarge[g.key] = g.takesLarge
+		isLocal[g.key] = true
 	}
 	bundles, parties := map[stmt.Key]statementBundle{}, map[stmt.Key]reach.Parties{}
 	for _, id := range slices.Sorted(maps.Keys(guests)) {
@@ -208,7 +207,7 @@ func (s *guestStations) syncGuests(ctx context.Context, v *crdt.View, links map[
 		l.setStatements(bundles[g.claim.Owner])
 		where := peerLocations(parties[g.claim.Owner], g.claim)
 		for i, p := range where {
-			hosts[p.host], where[i].isLarge = true, g.takesLarge && p.host == s.self && takesLarge[p.key]
+			hosts[p.host], where[i].isLarge = true, p.host == s.self && isLocal[p.key]
 		}
 		// Omit peers on dead hosts, so that the guest's DNS omits them too (fogvm/guest/guestmesh). The
 		// carrier still accepts datagrams from those hosts.
@@ -218,11 +217,7 @@ func (s *guestStations) syncGuests(ctx context.Context, v *crdt.View, links map[
 			l.end = end
 			running.Go(func() { l.run(linked) })
 		}
-		deliver := l.out.Add
-		if g.takesLarge {
-			deliver = l.out.AddLarge
-		}
-		stations[id] = carrier.Station{Public: g.key, Deliver: deliver}
+		stations[id] = carrier.Station{Public: g.key, Deliver: l.out.AddLarge}
 	}
 	var ids []peer.ID
 	for _, k := range slices.SortedFunc(maps.Keys(hosts), stmt.Key.Compare) {

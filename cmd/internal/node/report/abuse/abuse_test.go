@@ -18,7 +18,7 @@ func TestWrongTimeZoneLeadsToTheNearestFlow(t *testing.T) {
 			t.Fatal(err)
 		}
 		at, victim := <-time.After(48*time.Hour), netip.MustParseAddrPort("192.0.2.7:22")
-		source := log.Attach("run", flowlog.Guest{VM: "abc-2", Name: "web", Owner: "key"}, at, false)
+		source := log.Attach("run", flowlog.Guest{VM: "abc-2", Name: "web", Owner: "key"}, at)
 		source.Add([]flowlog.Flow{{From: netip.MustParseAddrPort("203.0.113.5:40000"), To: victim, Start: at, Seen: at}}, 0)
 		q := api.FlowQuery{Address: victim.Addr(), Port: victim.Port(), At: at.Add(-2 * time.Hour), Within: time.Minute}
 		got, err := Find(t.Context(), log, q)

@@ -55,7 +55,6 @@ const (
 	kindSleepFailed   = "sleep-failed"
 	kindExpired       = "expired"
 	kindPortBlocked   = "port-blocked"
-	kindNotLimited    = "vm-not-limited"
 	kindUnsynced      = "not-synchronised"
 	kindDiskFull      = "disk-full"
 	kindDiskFree      = "disk-free"
@@ -228,8 +227,6 @@ func (c *Recorder) RecordVMEvent(v vmhost.Event) {
 		e.Kind, e.Text = kindLimit, fmt.Sprintf("refuses connections of %s, because its guest has reached %s", replicaName(r), v.Reason)
 	case vmhost.BorrowsTooMuch:
 		e.Kind, e.Text = kindLimit, fmt.Sprintf("is short of memory, and moves %s if another node has room: it uses more than it has reserved", replicaName(r))
-	case vmhost.NotLimited:
-		e.Kind, e.Text = kindNotLimited, fmt.Sprintf("cannot limit %s or log its flows until its VM restarts, because an older version started it", replicaName(r))
 	case vmhost.NotOnBridge:
 		e.Kind, e.Text = kindUnbridged, fmt.Sprintf("has no address on its bridge for %s: %s", replicaName(r), v.Reason)
 	default:
