@@ -17,7 +17,7 @@ func TestWhoAnswersAReport(t *testing.T) {
 	h.flows, err = flowlog.Open(t.TempDir(), slog.New(slog.DiscardHandler))
 	must(t, err)
 	at := time.Now().Add(-time.Hour).UTC()
-	source := h.flows.Attach("run", flowlog.Guest{VM: "abc-1", Name: "scanner", Owner: "OWNER"}, at, false)
+	source := h.flows.Attach("run", flowlog.Guest{VM: "abc-1", Name: "scanner", Owner: "OWNER"}, at)
 	source.Add([]flowlog.Flow{{From: netip.MustParseAddrPort("203.0.113.5:40000"), To: netip.MustParseAddrPort("192.0.2.7:22"), Start: at, Seen: at}}, 0)
 	inMail := at.Add(2 * time.Minute).In(time.FixedZone("", -7*3600)).Format(time.RFC1123Z)
 	for _, c := range []struct {
