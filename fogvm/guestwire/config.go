@@ -196,7 +196,8 @@ type Status struct {
 	MeshKey string `json:"mesh_key,omitempty"`
 	// MeshKeyProof is crdt.Claim.MeshKeyProof. Only a confidential guest has one.
 	MeshKeyProof string `json:"mesh_key_proof,omitempty"`
-	// MeshFollows is true if the guest follows its peers when they move. Older agents do not.
+	// MeshFollows is true for every agent: its guest follows its peers when they move. Nodes and guests of version
+	// bac285a6 read it from the claim.
 	MeshFollows bool `json:"mesh_follows,omitempty"`
 	// MeshProblem is why the guest is not on the mesh, or which of its host's data it rejects. It
 	// is bounded like Reason.

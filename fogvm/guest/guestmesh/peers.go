@@ -40,7 +40,7 @@ func (m *Mesh) ownParty(own crdt.Claim, claimed bool) reach.Party {
 		// An image's program may look up its address before the node publishes it.
 		p.Address4 = cmp.Or(p.Home4, m.space.Candidate4(p.Identity(), 0))
 	}
-	p.Follows, p.StartedBeside = true, false // planAddresses adds the addresses of the guest's own key
+	p.StartedBeside = false // planAddresses adds the addresses of the guest's own key
 	return p
 }
 
@@ -79,9 +79,6 @@ func (m *Mesh) planAddresses(own crdt.Claim, claimed bool, parties []reach.Party
 	plan.local = lists.Unique(local)
 	for i, p := range parties {
 		from := sure.Main()
-		if p.Instance != "" && !p.Follows && !p.HasMoved() {
-			from = sure.Node
-		}
 		if m.beside && own.MeshKey != m.public.String() { // the old VM still has the other addresses
 			from = beside
 		}

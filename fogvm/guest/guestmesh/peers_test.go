@@ -52,15 +52,14 @@ func (g movingGuest) on(node string, slot int) (v4, v6 netip.Addr) {
 	return g.space.Candidate4(id, 0), g.space.Address6(id)
 }
 
-// claim publishes a ready replica, and passes all statements to the guest. An empty home means a
-// guest of an older version.
+// claim publishes a ready replica, and passes all statements to the guest.
 func (g movingGuest) claim(node string, slot int, home string, generation uint64) {
 	v4, _ := g.on(node, slot)
-	c := crdt.Claim{Slot: slot, Generation: generation, MeshKey: encodeKey(meshKey(node)), Address: v4.String(), Follows: home != ""}
+	c := crdt.Claim{Slot: slot, Generation: generation, MeshKey: encodeKey(meshKey(node)), Address: v4.String(), Follows: true}
 	if node == "one" {
 		c.MeshKey = g.key
 	}
-	if home != "" && home != node {
+	if home != node {
 		v4, _ = g.on(home, slot)
 		c.Home = crdt.Home{Node: pub(home), Address: v4.String()}
 	}
@@ -92,7 +91,7 @@ func TestAPeersAddressFollowsIt(t *testing.T) {
 	g := startMovingGuest(t, func(*world, wg.Space, *guestwire.Config) {})
 	g.locate("two", "three")
 	g.claim("one", 0, "one", 1)
-	g.claim("two", 1, "", 1)
+	g.claim("two", 1, "two", 1)
 	v4, v6 := g.on("two", 1)
 	g.awaitRoute("two", v4, v6)
 	g.claim("three", 1, "two", 2)
@@ -128,10 +127,7 @@ func TestAMovedGuestHasItsSlotsAddress(t *testing.T) {
 	fromNode := map[netip.Addr]netip.Addr{peer4: node4, peer6: node6}
 	g.claim("one", 0, "three", 2)
 	g.claim("two", 1, "two", 1)
-	check("beside a new guest", nil, slot6, slot4, node6, node4)
-	g.claim("two", 1, "", 1)
-	check("beside an older guest", fromNode, slot6, slot4, node6, node4)
-	g.claim("two", 1, "two", 1)
+	check("beside a peer", nil, slot6, slot4, node6, node4)
 	g.claim("three", 0, "three", 3)
 	check("after handing over", fromNode, slot6, slot4, node6, node4)
 }

@@ -45,8 +45,8 @@ func (p Pair) or(other Pair) Pair { return Pair{cmp.Or(p.V4, other.V4), cmp.Or(p
 type Addresses struct {
 	Slot  Pair // they stay when the replica moves
 	Holds bool // packets for Slot go to this party
-	Own   Pair // they reach this party whether it holds Slot or not; none for an older guest
-	Node  Pair // derived from the party's node: the only ones that older versions know
+	Own   Pair // they reach this party whether it holds Slot or not; none for a device or a node
+	Node  Pair // derived from the party's node
 	// Beside derive from the key of a VM that starts beside the replica's VM. They are its only
 	// addresses until it replaces that VM, and stay afterwards for its open connections.
 	Beside Pair
@@ -134,24 +134,22 @@ func Assign(space wg.Space, m Members, parties []reach.Party, isAlive func(reach
 		if !p.Device.IsZero() {
 			p.Address4 = space.Candidate4(p.Identity(), 0)
 		}
-		a, holder := &out[i], holders[string(p.SlotIdentity())]
-		a.Node, a.Holds = pairOf(p.Identity(), p.Address4), holder == i
+		a := &out[i]
+		a.Node, a.Holds = pairOf(p.Identity(), p.Address4), holders[string(p.SlotIdentity())] == i
 		a.Slot = a.Node
 		if p.HasMoved() {
 			a.Slot = pairOf(p.SlotIdentity(), p.Home4)
 		}
 		if _, isSlotAddress := holders[string(p.Identity())]; !isSlotAddress {
 			a.Own = a.Node
-		} else if p.Follows {
+		} else if p.Instance != "" {
 			spare := append(p.Identity(), 's')
 			a.Own.V6 = space.Address6(spare)
 			if at, ok := space.Choose(spare, netip.Addr{}, func(at netip.Addr) bool { return winners[at] != "" }); ok {
 				a.Own.V4, winners[at] = at, string(spare)
 			}
 		}
-		if a.Named = a.Slot.or(a.Node); !a.Holds && !hasOwnAddresses(parties[holder]) {
-			a.Named = a.Own.or(a.Slot)
-		}
+		a.Named = a.Slot.or(a.Node)
 	}
 	// A node can try many keys, so these addresses yield to all others.
 	slices.SortFunc(beside, func(i, j int) int { return slices.Compare(parties[i].Key[:], parties[j].Key[:]) })
@@ -165,18 +163,13 @@ func Assign(space wg.Space, m Members, parties []reach.Party, isAlive func(reach
 	return out
 }
 
-// hasOwnAddresses is false for an older guest on its slot's home. It has only the slot's addresses.
-func hasOwnAddresses(p reach.Party) bool { return p.Follows || p.HasMoved() }
-
 // compareClaims returns a positive number if a has the better right to the addresses of the slot
 // that both claim.
 func compareClaims(a, b reach.Party, isAlive func(reach.Party) bool) int {
 	later := cmp.Or(cmp.Compare(a.Generation, b.Generation), a.Node.Compare(b.Node))
-	// An older guest that takes its slot back could not become ready without an address.
-	needs := lists.CompareBools(later > 0 && !hasOwnAddresses(a), later < 0 && !hasOwnAddresses(b))
 	if isAlive == nil {
 		// The claim of a dead node stays ready, so an unhealthy successor must not lose to it.
-		return cmp.Or(needs, lists.CompareBools(a.Ready || a.WasReady, b.Ready || b.WasReady), later)
+		return cmp.Or(lists.CompareBools(a.Ready || a.WasReady, b.Ready || b.WasReady), later)
 	}
-	return cmp.Or(lists.CompareBools(isAlive(a), isAlive(b)), needs, lists.CompareBools(a.Ready, b.Ready), later)
+	return cmp.Or(lists.CompareBools(isAlive(a), isAlive(b)), lists.CompareBools(a.Ready, b.Ready), later)
 }

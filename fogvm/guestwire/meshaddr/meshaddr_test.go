@@ -27,7 +27,7 @@ var crowded, _ = wg.NewSpace([32]byte{1}, netip.MustParsePrefix("10.0.0.0/22"))
 
 // replica returns slot 0 of app as an honest node claims it.
 func replica(node, home stmt.Key, generation uint64, ready bool) reach.Party {
-	p := reach.Party{Instance: "app", Node: node, Generation: generation, Ready: ready, Follows: true}
+	p := reach.Party{Instance: "app", Node: node, Generation: generation, Ready: ready}
 	p.Address4 = crowded.Candidate4(p.Identity(), 0)
 	if home != node {
 		p.Home = home
@@ -41,14 +41,13 @@ func with(p reach.Party, change func(*reach.Party)) reach.Party {
 	return p
 }
 
-// addressesOn returns what released versions compute for the replica on a node.
+// addressesOn returns the addresses, as docs/reference/wire.md derives them, of the replica on a node.
 func addressesOn(node stmt.Key) Pair {
 	id := slices.Concat([]byte("r"), node[:], []byte("app"), []byte{0})
 	return Pair{crowded.Candidate4(id, 0), crowded.Address6(id)}
 }
 
 func TestHolderOfASlot(t *testing.T) {
-	older := func(p *reach.Party) { p.Follows = false }
 	all := func(reach.Party) bool { return true }
 	oneIsDead := func(p reach.Party) bool { return p.Node != one }
 	for _, tt := range []struct {
@@ -66,8 +65,6 @@ func TestHolderOfASlot(t *testing.T) {
 		{"the later replica is across a partition", replica(two, one, 2, true), replica(one, one, 3, true), oneIsDead},
 		{"both sides of a partition took over", replica(three, one, 2, true), replica(two, one, 2, true), all},
 		{"the replica returns to its home", replica(two, one, 2, true), replica(one, one, 3, false), all},
-		{"an older guest hands over", replica(two, one, 2, true), with(replica(one, one, 1, true), older), all},
-		{"an older guest takes its slot back", with(replica(one, one, 3, false), older), replica(two, one, 2, true), all},
 	} {
 		for at, parties := range [][]reach.Party{{tt.holder, tt.other}, {tt.other, tt.holder}} {
 			got := Assign(crowded, members{}, parties, tt.isAlive)
@@ -75,14 +72,14 @@ func TestHolderOfASlot(t *testing.T) {
 			if holder.Main() != slot || holder.Named != slot || slices.Contains(other.Routed(), slot.V4) || slices.Contains(other.Routed(), slot.V6) {
 				t.Errorf("%s: the holder has %+v and the other %+v; the slot has %v", tt.name, holder, other, slot)
 			}
-			if tt.other.Follows && len(other.Main().List()) != 2 {
+			if len(other.Main().List()) != 2 {
 				t.Errorf("%s: the other replica cannot reach its peers: %+v", tt.name, other)
 			}
-			if want := map[bool]Pair{true: slot, false: other.Main()}[tt.holder.Follows]; other.Named != want {
-				t.Errorf("%s: the other replica's name is %v, want %v", tt.name, other.Named, want)
+			if other.Named != slot {
+				t.Errorf("%s: the other replica's name is %v, want %v", tt.name, other.Named, slot)
 			}
 			if holder.Node != addressesOn(tt.holder.Node) || other.Node != addressesOn(tt.other.Node) {
-				t.Errorf("%s: older peers use other addresses than %v and %v", tt.name, holder.Node, other.Node)
+				t.Errorf("%s: the addresses from the nodes are %v and %v", tt.name, holder.Node, other.Node)
 			}
 		}
 	}
@@ -136,7 +133,7 @@ func TestEachAddressHasOneHolder(t *testing.T) {
 		for instance := range rapid.IntRange(1, 20).Draw(t, "instances") {
 			for _, node := range keys[:rapid.IntRange(1, 3).Draw(t, "claims")] {
 				p := reach.Party{Instance: fmt.Sprint(instance), Node: node, Home: rapid.SampledFrom(keys).Draw(t, "home"),
-					Ready: rapid.Bool().Draw(t, "ready"), Follows: rapid.Bool().Draw(t, "follows"), Generation: rapid.Uint64Max(2).Draw(t, "generation")}
+					Ready: rapid.Bool().Draw(t, "ready"), Generation: rapid.Uint64Max(2).Draw(t, "generation")}
 				p.Address4 = crowded.Candidate4(p.Identity(), rapid.IntRange(0, 1).Draw(t, "candidate"))
 				p.Home4 = crowded.Candidate4(p.SlotIdentity(), rapid.IntRange(0, 1).Draw(t, "home's candidate"))
 				parties = append(parties, p)

@@ -104,7 +104,7 @@ func (m *GuestMesh) assignAddresses(v meshView, w plan.World, self stmt.Key, cla
 		c.Home, c.Address, c.Address6, c.Endpoint = home, "", "", ""
 		switch {
 		case c.MeshKey == "":
-		case p.HasMoved(): // older guests and devices know only the addresses that derive from this node
+		case p.HasMoved(): // it also has addresses of its own, which derive from this node
 			c.Address = rivals.chooseAddress(c.Owner, p.Identity(), had, v.Rank(self))
 			c.Address6, c.Endpoint = m.Space.Address6(p.Identity()).String(), endpoint
 		default:
