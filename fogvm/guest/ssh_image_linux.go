@@ -181,7 +181,7 @@ func (l *sshLogin) serveRequest(stream net.Conn) error {
 	if err != nil {
 		return fmt.Errorf("accounts: %w", err)
 	}
-	acc, err := users.EntrypointAccount(guestwire.Config{EntrypointUser: r.User})
+	acc, err := users.EntrypointAccount(guestwire.Config{User: r.User})
 	granted := err == nil && l.agent.keys.IsAuthorized(acc, r.Key)
 	if granted && r.Proved && l.user.CompareAndSwap(nil, &acc) {
 		l.loggedIn()

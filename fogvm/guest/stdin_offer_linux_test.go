@@ -27,22 +27,21 @@ func TestOfferedInputIsConsumedOnlyIfTheCommandReads(t *testing.T) {
 	long := strings.Repeat("0123456789", 50_000)
 	for _, tt := range []struct {
 		script, input, output string
-		older, left           bool
+		left                  bool
 	}{
 		{script: "cat", input: long, output: long},
 		{script: "cat", input: "short", output: "short"},
 		{script: "cat; echo ended", output: "ended\n"},
 		{script: "sleep 0.1; echo ran", input: long, output: "ran\n", left: true},
 		{script: "exec <&-; sleep 0.1", input: long, left: true},
-		{script: "cat; echo ended", input: long, output: "ended\n", older: true, left: true},
 	} {
 		t.Run(tt.script, func(t *testing.T) {
-			client, ended := execRequestOn(t, guestwire.ExecRequest{Argv: []string{"sh", "-c", tt.script}, OfferStdin: !tt.older})
+			client, ended := execRequestOn(t, guestwire.ExecRequest{Argv: []string{"sh", "-c", tt.script}, OfferStdin: true})
 			in := &offeredText{Reader: strings.NewReader(tt.input)}
 			var out strings.Builder
 			code, err := guestwire.RunExec(t.Context(), client, guestwire.ExecIO{Offer: in, Stdout: &out, Stderr: io.Discard})
 			awaitClosed(t, "the session", ended)
-			if err != nil || code != 0 || out.String() != tt.output || in.invited == tt.older || tt.left && in.Len() != len(tt.input) {
+			if err != nil || code != 0 || out.String() != tt.output || !in.invited || tt.left && in.Len() != len(tt.input) {
 				t.Errorf("exit %d, %v, output %.20q, invited %v", code, err, out.String(), in.invited)
 			}
 		})

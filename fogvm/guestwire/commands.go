@@ -45,11 +45,11 @@ echo "$1" >>"$2" && sync "$2" "${2%/*}"`
 const MaintenanceEnv = "FORMATION_MAINTENANCE=1"
 
 // WithdrawEnv in ExecRequest.Env makes the guest report that it is not ready while the command runs,
-// so that clients use other replicas. Older agents ignore it.
+// so that clients use other replicas.
 const WithdrawEnv = "FORMATION_WITHDRAW=1"
 
 // SyncVolumesCommand returns the command that prepares a copy. The agent recognizes this command, and
-// flushes and trims both disks. An older agent only flushes the volume disk.
+// flushes and trims both disks.
 func SyncVolumesCommand() []string { return []string{"/bin/sync", "-f", "/run/formation/volumes"} }
 
 // SleepName and WakeName are commands that are built into the agent. The first flushes the disks before a sleep.

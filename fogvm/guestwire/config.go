@@ -30,10 +30,8 @@ type Config struct {
 	Workdir string `json:"workdir,omitempty"`
 	// Entrypoint is an argv. If it is empty, the guest is ready once it is configured.
 	Entrypoint []string `json:"entrypoint,omitempty"`
-	// EntrypointUser is Settings.User for the guests of older versions.
-	EntrypointUser string  `json:"entrypoint_user,omitempty"`
-	Expose         []Port  `json:"expose,omitempty"`
-	Health         *Health `json:"health,omitempty"`
+	Expose     []Port   `json:"expose,omitempty"`
+	Health     *Health  `json:"health,omitempty"`
 	// ImagePorts are the TCP ports that an image names, if Expose and Health are empty. The program need not open any.
 	ImagePorts []int `json:"image_ports,omitempty"`
 	// SyncsOften is true if the disks have copies, or the host may kill the VM for its borrowed memory. The agent then
@@ -173,7 +171,7 @@ type Status struct {
 	Phase Phase `json:"phase"`
 	// Reason is for a user to read; empty when all is well. At most MaxReason bytes.
 	Reason string `json:"reason,omitempty"`
-	// Why is the code of Reason. Older agents give none.
+	// Why is the code of Reason.
 	Why codes.Why `json:"why,omitzero"`
 	// Restarts counts the entrypoint's restarts since this boot.
 	Restarts int `json:"restarts,omitempty"`

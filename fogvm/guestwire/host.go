@@ -169,7 +169,7 @@ func (c *Conn) Exec(req ExecRequest) (net.Conn, error) {
 func (c *Conn) Logs() (net.Conn, error) { return c.LogsAfter(0) }
 
 // LogsAfter is Logs for a guest whose former host has stored so many bytes of its own stream of logs.
-// The guest does not repeat those bytes, unless its agent is older.
+// The guest does not repeat those bytes.
 func (c *Conn) LogsAfter(stored int64) (net.Conn, error) {
 	return c.openStream(openStream{Kind: streamLogs, Stored: stored})
 }

@@ -1,7 +1,7 @@
 package guestwire
 
 // JobCommand, followed by a JobCall in JSON, asks the agent about the runs of scheduled jobs. The agent
-// prints a JobAnswer. The call is an argument, because older shims drop new fields of an ExecRequest.
+// prints a JobAnswer.
 const JobCommand = "formation-job"
 
 // MaxJobOutput is how many bytes of a run's output are kept, from its end.

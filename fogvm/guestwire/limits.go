@@ -92,7 +92,7 @@ const DiskHome = DisksHome + "/disk"
 
 // DisksHome has the mount points of a guest's disks. Scripts that were written for containers empty /run, or change its
 // owner, so it lies elsewhere. Docker and Podman search /dev for devices, but skip folders of this name. Commands from outside use
-// the links in /run/formation, where older guests have the disks themselves.
+// the links in /run/formation, where the agent of a confidential pack may have the disks themselves.
 const DisksHome = "/dev/.formation/.lxc"
 
 // InitVariable is a kernel parameter that process 1 receives as an environment variable. The value

@@ -47,7 +47,7 @@ func HostMarkOf(mark []byte) string {
 // Connect. It waits for the agent until the connection closes.
 func (c *Channel) TakeOver(marks Marks) error {
 	if !marks.IsValid() {
-		return errors.New("the guest's agent is too old to accept another host")
+		return errors.New("the guest's agent has sent no valid mark for another host")
 	}
 	c.session = &session{Channel: c}
 	if mark := markOf(marks.Agent); mark != nil {

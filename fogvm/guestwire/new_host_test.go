@@ -123,7 +123,7 @@ func TestAgentLearnsHowMuchOutputTheFormerHostHasStored(t *testing.T) {
 	}
 }
 
-func TestOlderAgentAcceptsNoOtherHost(t *testing.T) {
+func TestAnAgentWithoutAHostMarkAcceptsNoOtherHost(t *testing.T) {
 	marks := Info{Mark: hex.EncodeToString(testMark)}.Marks()
 	if marks.IsValid() || NewChannel(nil).TakeOver(marks) == nil {
 		t.Errorf("%+v counts as an agent that can move", marks)

@@ -76,7 +76,7 @@ func TestSenderSendsOnlyChanges(t *testing.T) {
 	}{
 		{"an honest guest", honest, []string{"all: +a +b +c", "", "+x", "", "all gone"}},
 		{"a guest that requests statements again", again, []string{"all: +a +b +c", "+b", "+x +b", "", "all gone"}},
-		{"an older guest that sends no sum", func(map[Name]bool) MeshReport { return MeshReport{} }, []string{"all: +a +b +c", "all: +a +b +c", "all: +x +a +b +c", "all: +a +c", "all:"}},
+		{"a guest that sends no sum", func(map[Name]bool) MeshReport { return MeshReport{} }, []string{"all: +a +b +c", "all: +a +b +c", "all: +x +a +b +c", "all: +a +c", "all:"}},
 		{"a guest that requests a full round", func(told map[Name]bool) MeshReport { return MeshReport{Sum: Sum(told), All: true} },
 			[]string{"all: +a +b +c", "all: +a +b +c", "all: +x +a +b +c", "all: +a +c", "all:"}},
 	} {

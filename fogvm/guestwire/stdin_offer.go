@@ -6,7 +6,7 @@ import "io"
 // the input belongs to the loop. With ExecRequest.OfferStdin, the client shows the command the start
 // of the input without consuming it, and passes the input on only if the command reads.
 //
-//  1. The client sends FrameEOF. An older agent, which ignores OfferStdin, gives the command no input.
+//  1. The client sends FrameEOF, which the agents of version bac285a6 and those in confidential packs expect.
 //  2. The agent ignores that frame, and sends an empty FrameTaken.
 //  3. The client sends the start of the input, or FrameEOF.
 //  4. The agent acknowledges those bytes when the command has read any of them.

@@ -20,8 +20,8 @@ type Info struct {
 	// Mark, in hexadecimal, separates the sessions of a restarted agent: see Channel. It is empty
 	// if the guest does not restart its agent.
 	Mark string `json:"mark,omitempty"`
-	// HostMark, in hexadecimal, lets another host take the channel over: see [Channel.TakeOver]. Older
-	// agents have none.
+	// HostMark, in hexadecimal, lets another host take the channel over: see [Channel.TakeOver].
+	// The gate of a confidential guest and the agent of a service have none.
 	HostMark string `json:"host_mark,omitempty"`
 	// Configured is true if an earlier host has configured this agent.
 	Configured bool `json:"configured,omitempty"`

@@ -152,7 +152,7 @@ func (a Accounts) LookupUser(name string) (Account, error) {
 
 // EntrypointAccount returns the account that runs the entrypoint and its health check.
 func (a Accounts) EntrypointAccount(cfg guestwire.Config) (Account, error) {
-	acc, err := run.FindAccount(cmp.Or(cfg.User, cfg.EntrypointUser, "root"), a.Passwd, a.Group)
+	acc, err := run.FindAccount(cmp.Or(cfg.User, "root"), a.Passwd, a.Group)
 	if err != nil {
 		return acc, err
 	}

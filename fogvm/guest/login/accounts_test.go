@@ -141,8 +141,8 @@ func TestEntrypointAccount(t *testing.T) {
 	}{
 		{guestwire.Config{}, "root 0:0 [] /root"},
 		{guestwire.Config{User: "postgres"}, "postgres 104:110 [109] /var/lib/postgresql"},
-		{guestwire.Config{EntrypointUser: "postgres"}, "postgres 104:110 [109] /var/lib/postgresql"},
-		{guestwire.Config{User: "1000:110", EntrypointUser: "postgres"}, "1000 1000:110 [] /"},
+		{guestwire.Config{User: "postgres"}, "postgres 104:110 [109] /var/lib/postgresql"},
+		{guestwire.Config{User: "1000:110"}, "1000 1000:110 [] /"},
 	} {
 		acc, err := a.EntrypointAccount(c.cfg)
 		if got := fmt.Sprintf("%s %d:%d %v %s", acc.Name, acc.UID, acc.GID, acc.Groups, acc.Home); err != nil || got != c.want {

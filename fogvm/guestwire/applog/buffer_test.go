@@ -79,7 +79,7 @@ func TestNewHostGetsOnlyWhatTheFormerHasNotStored(t *testing.T) {
 			{0, "lost\nsame\nsame\nsame\n\n", "[5 bytes of output dropped]\nsame\nsame\nsame\n\n"},
 			{len("[5 bytes of output dropped]\nsame\nsame\n"), "two\n", "same\n\ntwo\n"},
 			{len("same\n\ntwo\n"), "three\n", "three\n"},
-			{0, "four\n", "three\nfour\n"}, // an older shim tells nothing
+			{0, "four\n", "three\nfour\n"}, // the host has stored nothing
 			{1000, "", "three\nfour\n"},
 		} {
 			fmt.Fprint(output, host.write)

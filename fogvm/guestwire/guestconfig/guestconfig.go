@@ -94,7 +94,7 @@ func guestConfig(s *appspec.Spec, root *rootnode.Root, slot int) guestwire.Confi
 		Hostname: s.Name, Instance: s.ID, Name: root.Name, Slot: slot, SSHKeys: s.SSHKeys,
 		Workdir: run.Workdir, Entrypoint: run.Entrypoint, Restart: run.Restart, Init: run.Init,
 		Expose: mergePorts(run.Expose, s.Expose), Health: guestHealth(run.Health),
-		EntrypointUser: run.User, Settings: run.Settings,
+		Settings: run.Settings,
 	}
 	for _, u := range run.Users {
 		g.Users = append(g.Users, guestwire.User{

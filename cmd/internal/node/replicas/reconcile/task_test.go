@@ -19,7 +19,7 @@ func TestTaskStartsNothingAndKeepsNothing(t *testing.T) {
 	g := guestconfig.Of(s, root, 0)
 	task := g.Task
 	if len(g.Entrypoint)+len(g.Expose)+len(g.Volumes) > 0 || g.Health != nil || g.Init != guestwire.InitAgent ||
-		g.EntrypointUser != "app" || g.Project != "shop" || task.ID != "one" || len(task.Folders) != 1 || len(root.Run.Volumes) != 1 {
+		g.User != "app" || g.Project != "shop" || task.ID != "one" || len(task.Folders) != 1 || len(root.Run.Volumes) != 1 {
 		t.Errorf("guest %+v, task %+v, pack %+v", g, task, root.Run)
 	}
 	w, vm := plan.World{Instances: []appspec.Spec{*s}}, appspec.VMID(s.ID, 0)

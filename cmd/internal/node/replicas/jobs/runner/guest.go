@@ -24,10 +24,7 @@ const callTimeout = 30 * time.Second
 func (w *worker) greetGuest(ctx context.Context, i Instance) (boot string, err error) {
 	r := ledger.Run{Slot: i.Roles.Leader.Slot, Service: i.Jobs[w.job].Service, Boot: newID()}
 	answer, err := w.callGuest(ctx, r, guestwire.JobCall{Verb: guestwire.JobHello})
-	switch {
-	case codes.Of(err) == codes.NoProgram:
-		return "", fmt.Errorf("an older formd has started its VM; restart it once: form restart %s", i.Spec.Name)
-	case err == nil && !ledger.IsID(answer.Boot):
+	if err == nil && !ledger.IsID(answer.Boot) {
 		return "", errors.New("its guest gives an invalid answer")
 	}
 	return answer.Boot, err

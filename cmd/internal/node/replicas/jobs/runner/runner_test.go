@@ -282,15 +282,6 @@ func TestAFormerHostKeepsTheOutputOfItsLastRuns(t *testing.T) {
 	})
 }
 
-func TestAnOlderGuestIsNamed(t *testing.T) {
-	inSwarm(t, beforeDue, nightly, func(s *swarm) {
-		s.change(func() { s.nodes[0].vms[0].isOld = true })
-		s.runUntil("02:29:00")
-		report, _ := s.nodes[0].runner.Report(s.t.Context(), s.spec.ID)
-		s.expect("waits", report.Jobs[0].Waits, "an older formd has started its VM; restart it once: form restart web")
-	})
-}
-
 func TestOnlyANodeWithAClaimIsBelieved(t *testing.T) {
 	inSwarm(t, beforeDue, nightly, func(s *swarm) {
 		ours, theirs := net.Pipe()

@@ -22,7 +22,6 @@ import (
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/fogvm/guestwire"
 	"github.com/formthefog/formation/fogvm/guestwire/jobtable"
-	"github.com/formthefog/formation/internal/codes"
 )
 
 // swarm is three nodes with real runners, and guests with real tables of runs, in virtual time. It has one
@@ -54,7 +53,6 @@ type node struct {
 
 type vm struct {
 	table   jobtable.Table
-	isOld   bool
 	streams []net.Conn
 	stopped chan struct{}
 }
@@ -204,8 +202,6 @@ func (s *swarm) exec(n *node, slot int, req guestwire.ExecRequest) (net.Conn, er
 	v := n.vms[slot]
 	if v == nil {
 		return nil, ErrNoVM
-	} else if v.isOld {
-		return nil, codes.NoProgram.Wrap(errors.New("not found in PATH"))
 	}
 	ours, theirs := net.Pipe()
 	v.streams = append(v.streams, theirs)

@@ -121,7 +121,7 @@ func (w *worker) startIfDue(ctx context.Context, i Instance) (none ledger.Run, _
 	if i.whyPaused() != "" || i.whyUnready() != "" {
 		return none, nil
 	}
-	// Greet the guest even if nothing is due, so that the owner learns early if it is too old.
+	// Greet the guest even if nothing is due, so that the owner learns early if it does not answer.
 	boot, err := w.greetGuest(ctx, i)
 	if err != nil || due.count == 0 {
 		return none, err
