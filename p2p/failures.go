@@ -3,7 +3,6 @@ package p2p
 import (
 	"maps"
 	"slices"
-	"strings"
 	"sync"
 
 	"github.com/libp2p/go-libp2p/core/peer"
@@ -46,9 +45,6 @@ func (f *lastFailures[E]) list() []E {
 // DialErrors returns the errors of the last attempts to reach the bootstrap peers and other known
 // peers, in any order.
 func (n *Node) DialErrors() []error { return n.redial.failures.list() }
-
-// IsClockError reports whether a dial failed because the clocks of the two hosts differ.
-func IsClockError(err error) bool { return strings.Contains(err.Error(), outOfDate+": ") }
 
 // RefusalReasons returns the reasons of the peers that refused this node at the last attempt. Each is
 // the peer's own text, on one line of at most MaxReason bytes.

@@ -119,7 +119,6 @@ func (r *redialer) dialPeer(pi peer.AddrInfo) {
 	r.failures.record(pi.ID, err)
 	if err != nil && r.n.ctx.Err() == nil {
 		r.n.log.Debug("dial failed", "peer", pi.ID, "err", err)
-		r.n.warnIfClockSkew(pi.ID, err)
 	}
 	r.updateBook(func(b *addressBook, now time.Time) {
 		if err != nil {

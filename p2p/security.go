@@ -6,7 +6,6 @@ import (
 	"crypto/x509/pkix"
 	"fmt"
 	"math/big"
-	"strings"
 	"time"
 
 	"github.com/libp2p/go-libp2p/core/crypto"
@@ -25,7 +24,7 @@ import (
 //
 // TLS refuses a certificate whose dates do not fit the verifier's clock, and libp2p dates a
 // certificate by its creator's clock. So QUIC and package fasttls use a certificate that is valid at any
-// time. Older peers get Noise over TCP, which has no dates but takes more processor time.
+// time. Other libp2p programs get Noise over TCP, which has no dates but takes more processor time.
 //
 // The dates protect nothing: the certificate's key is new at each start, and the node key's signature proves the
 // peer. A time that is sent before the handshake would be unsigned. Falling back from TLS to Noise is impossible,
@@ -63,17 +62,4 @@ func timelessCertificate() (*x509.Certificate, error) {
 		NotBefore:    time.Unix(0, 0),
 		NotAfter:     time.Date(9999, time.December, 31, 23, 59, 59, 0, time.UTC), // RFC 5280, 4.1.2.5: no expiry
 	}, nil
-}
-
-// outOfDate is the text of the TLS error for a certificate's dates. libp2p passes on only the text.
-const outOfDate = "certificate has expired or is not yet valid"
-
-// warnIfClockSkew logs a dial that failed because the peer's certificate is not yet valid by this
-// host's clock. Only peers of earlier versions have dated certificates.
-func (n *Node) warnIfClockSkew(p peer.ID, err error) {
-	if _, dates, found := strings.Cut(err.Error(), outOfDate+": "); found && n.shouldLogPeer(p) {
-		dates, _, _ = strings.Cut(dates, "\n")
-		n.log.Warn("no connection, because the clocks of two hosts differ by an hour or more: correct them, and restart the host that was ahead",
-			"peer", p, "here", time.Now().UTC().Format(time.RFC3339), "certificate", dates)
-	}
 }

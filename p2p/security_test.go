@@ -3,7 +3,6 @@ package p2p
 import (
 	"bytes"
 	"crypto/x509"
-	"log/slog"
 	"strings"
 	"sync"
 	"testing"
@@ -40,7 +39,7 @@ func TestCertificateIsAlwaysValid(t *testing.T) {
 	}
 }
 
-// aheadBy returns a host of an earlier version whose clock is ahead by d.
+// aheadBy returns a plain libp2p host whose clock is ahead by d.
 func aheadBy(t *testing.T, d time.Duration) host.Host {
 	t.Helper()
 	template, err := timelessCertificate()
@@ -77,11 +76,9 @@ func (s *safeBuffer) String() string {
 	return s.b.String()
 }
 
-// A peer whose clock is a day ahead is reachable over TCP in any version. An earlier version is not
-// reachable over QUIC, and the log reports the clock skew once.
+// Even a peer that dates its certificate, by a clock that is a day ahead, is reachable over TCP.
 func TestPeerWithWrongClock(t *testing.T) {
-	var log safeBuffer
-	n, _ := start(t, func(c *Config) { c.Logger = slog.New(slog.NewTextHandler(&log, nil)) })
+	n, _ := start(t, func(*Config) {})
 	other := aheadBy(t, 24*time.Hour)
 	at := func(part string) peer.AddrInfo {
 		pi := peer.AddrInfo{ID: other.ID()}
@@ -92,15 +89,6 @@ func TestPeerWithWrongClock(t *testing.T) {
 		}
 		return pi
 	}
-	for range 3 {
-		clearDialBackoff(n.inner, other.ID())
-		n.redial.dialPeer(at("/quic-v1"))
-	}
-	if said := log.String(); strings.Count(said, "the clocks of two hosts differ") != 1 || !strings.Contains(said, "is before") {
-		t.Errorf("the log should report the clock skew exactly once:\n%s", said)
-	}
-	n.inner.Peerstore().ClearAddrs(other.ID())
-	clearDialBackoff(n.inner, other.ID())
 	if err := n.inner.Connect(ctxT(t), at("/tcp/")); err != nil {
 		t.Fatalf("over TCP: %v", err)
 	}

@@ -130,8 +130,6 @@ var dialCauses = []struct {
 	matches     func(error) bool
 	detail, fix string
 }{
-	{p2p.IsClockError, "the clocks of this host and of a peer differ by an hour or more",
-		"set the clock that is wrong (timedatectl set-ntp true), and restart formd there"},
 	{func(err error) bool { return errors.Is(err, p2p.ErrRefused) || errors.Is(err, p2p.ErrNoNetwork) }, "the program at that address is not in this network",
 		"check the address, and that both nodes have the same ticket, or the same --network, --mesh-prefix and --mesh-zone"},
 	{hasText("peer id mismatch"), "a node with another key listens at that address", ""},
