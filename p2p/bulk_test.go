@@ -18,7 +18,7 @@ import (
 func TestBulkDataArrivesWithAndWithoutEchoes(t *testing.T) {
 	data := make([]byte, 4<<20)
 	rand.Read(data)
-	for _, isOlder := range []bool{false, true} {
+	for _, lacksEchoes := range []bool{false, true} {
 		holder, _ := start(t, func(c *Config) { c.Bulk = []string{"copy/1"} })
 		standby, _ := start(t, func(*Config) {})
 		echoesEnded, got := make(chan struct{}), make(chan []byte, 1)
@@ -26,7 +26,7 @@ func TestBulkDataArrivesWithAndWithoutEchoes(t *testing.T) {
 			defer close(echoesEnded)
 			serveEcho(ctx, from, c)
 		})
-		if isOlder {
+		if lacksEchoes {
 			standby.host.RemoveStreamHandler(protocolID(protoEcho, standby.cfg.Network))
 		}
 		standby.Handle("copy/1", func(_ context.Context, _ peer.ID, c net.Conn) {
@@ -42,8 +42,8 @@ func TestBulkDataArrivesWithAndWithoutEchoes(t *testing.T) {
 		check(t, err)
 		c.Close()
 		if !bytes.Equal(<-got, data) {
-			t.Errorf("older peer: %v; other data has arrived", isOlder)
+			t.Errorf("peer without echoes: %v; other data has arrived", lacksEchoes)
 		}
-		testwait.Until(t, 20*time.Second, "the echoes to end with the last stream", func() bool { return isOlder || wakeup.IsClosed(echoesEnded) })
+		testwait.Until(t, 20*time.Second, "the echoes to end with the last stream", func() bool { return lacksEchoes || wakeup.IsClosed(echoesEnded) })
 	}
 }

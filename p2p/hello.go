@@ -28,8 +28,7 @@ import (
 //
 //	code(1): 1 admitted, 2 refused   length(2) reason(length ≤ MaxReason)
 //
-// A refusal may be followed by a proof, which may be empty, and then by the code of its reason.
-// Older versions leave the code unread, and the oldest also the proof:
+// A refusal may be followed by a proof, which may be empty, and then by the code of its reason:
 //
 //	length(2) proof(length ≤ MaxProof)   code of package codes, up to the end of the stream
 //
@@ -107,7 +106,7 @@ func writeVerdict(w io.Writer, refusal error) error {
 func readProof(r io.Reader) ([]byte, error) {
 	var head [2]byte
 	if _, err := io.ReadFull(r, head[:]); errors.Is(err, io.EOF) {
-		return nil, nil // an earlier version, or no proof
+		return nil, nil // no proof
 	} else if err != nil {
 		return nil, fmt.Errorf("read proof: %w", err)
 	}

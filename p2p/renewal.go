@@ -11,7 +11,7 @@ import (
 )
 
 // The session in a client's hello expires, and a connection may last longer. So a client repeats the exchange
-// on each of its connections. A renewal that fails changes nothing: older versions reset its stream, and the streams
+// on each of its connections. A renewal that fails changes nothing, because the streams
 // that are open must go on.
 
 // keepRenewing sends a fresh hello at intervals, until the connection has closed.

@@ -204,7 +204,7 @@ func TestCopiesOfAnInstanceWithoutVolumes(t *testing.T) {
 	r.must(r.checkpoint(r.ctx, "one"))
 	file := r.backUp(false)
 	if m, err := restore.CheckBackup(bytes.NewReader(file), "the backup", r.key); err != nil || m.Version <= 2 {
-		t.Errorf("the backup has version %d, which a released form accepts: %v", m.Version, err)
+		t.Errorf("the backup has version %d, which has no disk: %v", m.Version, err)
 	}
 	_, err = restore.Clone(r.ctx, r.c, verbs.Ref{Name: "db"}, restore.Target{Name: "copy"}, false)
 	r.must(err)

@@ -52,7 +52,7 @@ func TestARestoreNeitherDropsNorIgnoresHosts(t *testing.T) {
 	testwait.Until(t, time.Minute, "the history to have the instance", func() bool {
 		return slices.ContainsFunc(logs.RecentEvents(r.ctx, r.c, ofRestored), func(e history.PastEvent) bool { return e.Slot < 0 })
 	})
-	r.removeAsOlderForm("db")
+	r.removeWithoutRecord("db")
 	testwait.Until(t, time.Minute, "the event of the deletion", func() bool {
 		return slices.ContainsFunc(logs.RecentEvents(r.ctx, r.c, ofRestored), func(e history.PastEvent) bool { return e.Kind == "instance-deleted" })
 	})
@@ -60,8 +60,8 @@ func TestARestoreNeitherDropsNorIgnoresHosts(t *testing.T) {
 	wantRefusal(err, "if they are right, run the command with --on ")
 }
 
-// removeAsOlderForm deletes an instance without a record.
-func (r *dataRig) removeAsOlderForm(name string) {
+// removeWithoutRecord deletes an instance without a record.
+func (r *dataRig) removeWithoutRecord(name string) {
 	id := r.instance(name).ID
 	au, err := r.c.LoadAuthor(r.ctx)
 	r.must(err)

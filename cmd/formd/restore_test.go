@@ -119,7 +119,7 @@ func TestCopiesStartAsTheOriginalWas(t *testing.T) {
 	}
 }
 
-// withoutSettings rewrites a backup as an older form would have written it.
+// withoutSettings rewrites a backup like a stored one that lacks the settings.
 func (r *dataRig) withoutSettings(file []byte) []byte {
 	b, err := backup.Open(bytes.NewReader(file), r.key)
 	r.must(err)
@@ -190,7 +190,7 @@ func TestAppIsHeldUntilItsSecretsAreSet(t *testing.T) {
 	r.must(secrets.Remove(r.ctx, r.c, r.instance("beside"), "TOKEN"))
 	r.waitForCode("beside", codes.Ready)
 
-	r.removeAsOlderForm("db")
+	r.removeWithoutRecord("db")
 	held(restore.Deleted(r.ctx, r.c, verbs.Ref{Name: "db", Slot: -1}, restore.Target{Name: "back"}))("$TOKEN", "PASSWORD")
 	_, err := ship.Run(r.ctx, r.c, ship.Request{Pack: r.pack, Name: "back", Secrets: []edit.Secret{password, {Name: "TOKEN", Value: token.Value}}})
 	r.must(err)

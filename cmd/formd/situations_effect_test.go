@@ -381,7 +381,7 @@ func (s *situation) backupsShareTheDisk() {
 	s.awaitSameDisk(attention.Notice)
 	s.requireFailure(schedule("weekly", backups.ScheduleRequest{}), api.ExitUsage, "--same-disk")
 
-	// Nobody has accepted the place of an earlier form's schedule, or the one that a replica finds after a move.
+	// Nobody has accepted the place of a stored schedule, or the one that a replica finds after a move.
 	s.must(s.run(func(f *form) error {
 		earlier, err := backups.LoadSchedule(f.ctx, f.client, f.instance)
 		earlier.SameDisk = false

@@ -26,7 +26,7 @@ func (s *situation) rootFencesOwner() {
 			}
 			return nil
 		})
-		s.writeAndCheckRows(s.holder())
+		s.writeAndCheckRows(s.hplain())
 	}
 	limit := fence.Fence{Egress: "a.test", Isolated: true}
 	s.shipAndAwaitStandbys(2)
@@ -48,14 +48,14 @@ func (s *situation) rootFencesOwner() {
 	s.must(root.state.SetBudget(ctx, owner, 0))
 	expect(limit)
 	for _, raw := range root.state.MemberStatements(owner) {
-		var older struct {
+		var plain struct {
 			Key   stmt.Key   `cbor:"key"`
 			Quota stmt.Quota `cbor:"quota"`
 		}
 		st, err := stmt.Reread(raw)
 		s.must(err)
-		s.must(stmt.Unmarshal(st.Body, &older))
-		s.require(older.Key != owner || len(st.Via) > 0 || older.Quota == stmt.Nothing, "an older node reads the quota %+v", older.Quota)
+		s.must(stmt.Unmarshal(st.Body, &plain))
+		s.require(plain.Key != owner || len(st.Via) > 0 || plain.Quota == stmt.Nothing, "a reader that ignores the fence finds the quota %+v", plain.Quota)
 	}
 
 	admit(api.AdmitRequest{Fence: &fence.Fence{}})

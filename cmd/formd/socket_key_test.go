@@ -68,7 +68,7 @@ func TestALimitedKeyIsNoOperatorOnTheSocket(t *testing.T) {
 		}
 	}
 
-	// Released versions of form name no key, and only introduce it.
+	// A client may name no key, and only introduce it.
 	network, err := r.c.Network(r.ctx)
 	r.must(err)
 	deadline, _ := r.ctx.Deadline()

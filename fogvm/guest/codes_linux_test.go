@@ -15,8 +15,8 @@ import (
 	"github.com/formthefog/formation/internal/codes"
 )
 
-// Each status has the code of its cause. Its text must imply the same code, because older hosts and
-// nodes pass on only the text.
+// Each status has the code of its cause. Its text must imply the same code, because a claim
+// omits a code that its text implies.
 func TestEndsOfTheAppHaveCodes(t *testing.T) {
 	app := supervisor{policy: guestwire.RestartAlways, explain: (&diagnoser{}).explainExit}
 	cmd := process.Command{Argv: []string{"/bin/true"}, Dir: "/"}
@@ -82,7 +82,7 @@ func TestChecksAndWarningsHaveCodes(t *testing.T) {
 	}
 }
 
-// An older client ends with an error of its own on a frame that it does not know.
+// A client that has not asked for codes may fail on a frame that it does not know.
 func TestExecSendsACodeOnlyOnRequest(t *testing.T) {
 	for asked, first := range map[bool]guestwire.FrameType{true: guestwire.FrameCode, false: guestwire.FrameError} {
 		req := guestwire.ExecRequest{Argv: []string{"no-such-program"}, Workdir: "/", Codes: asked}

@@ -16,7 +16,7 @@ import (
 // other VM, and creates its own as on an empty disk.
 
 // diskUser is the VM that last booted with a disk. The pin of the mesh has the same keys, and stands
-// in on the disk of an older guest.
+// in on a stored disk that lacks diskUserFile.
 type diskUser struct {
 	Instance string   `json:"instance"`
 	Slot     int      `json:"slot"`

@@ -25,14 +25,14 @@ func TestCopiedDiskLosesTheIdentityOfItsOriginal(t *testing.T) {
 		{"another replica", on("a", 1, 1), nil},
 		{"a clone", on("b", 0, 1), nil},
 	} {
-		for _, olderGuest := range []bool{false, true} {
+		for _, hasOnlyPin := range []bool{false, true} {
 			dir := t.TempDir()
 			write := func(name, text string) {
 				if err := replaceFile(filepath.Join(dir, name), text, 0o600); err != nil {
 					t.Fatal(err)
 				}
 			}
-			if olderGuest {
+			if hasOnlyPin {
 				write("mesh/pin.json", `{"network":"n","instance":"a","slot":0,"node":"`+stmt.Key{1}.String()+`"}`)
 			} else if err := claimDisk(dir, dir, on("a", 0, 1)); err != nil {
 				t.Fatal(err)
@@ -49,7 +49,7 @@ func TestCopiedDiskLosesTheIdentityOfItsOriginal(t *testing.T) {
 					return err != nil
 				})
 				if !slices.Equal(left, want) {
-					t.Errorf("%s (disk of an older guest: %v) keeps %v, want %v", c.what, olderGuest, left, want)
+					t.Errorf("%s (disk with only the pin: %v) keeps %v, want %v", c.what, hasOnlyPin, left, want)
 				}
 			}
 		}

@@ -100,7 +100,7 @@ func (c *condition) noteLoad(now time.Time, load float64) {
 }
 
 // computeStatus returns the status at time now. If time alone can change that status, recheck is
-// the delay until then. Older versions of form match on the prefix "waiting: ".
+// the delay until then. codes.FromText matches on the prefix "waiting: ".
 //
 // After a run that was shorter than steadyRun, the application is not ready for steadyRun, even if
 // its checks pass. Otherwise it would look healthy between two crashes.

@@ -102,7 +102,7 @@ func (e *supervisor) run(ctx context.Context, grace func() time.Duration) {
 }
 
 // exitReason returns the status reason for a run that has ended: the cause if it is known, or else
-// the exit code and the output. Older versions of form match on "entrypoint exited with code".
+// the exit code and the output. codes.FromText matches on "entrypoint exited with code".
 func (e *supervisor) exitReason(end runResult) (codes.Why, string) {
 	why := codes.Why{Code: codes.Exited}
 	if end.err == nil && end.code != unknownCode {

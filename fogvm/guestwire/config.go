@@ -124,12 +124,12 @@ const (
 	HealthHTTP    = "http"
 )
 
-// VolumesVariable is set to VolumesAwaited in an instance's environment until its volumes are
-// filled, if the node or form is too old for appspec.Spec.Restores. Meanwhile the VM runs no program of the pack, so that none initializes empty folders.
+// A stored spec may have VolumesVariable set to VolumesAwaited in place of an entry in appspec.Spec.Restores, until its volumes
+// are filled. Meanwhile the VM runs no program of the pack, so that none initializes empty folders.
 const (
 	VolumesVariable = "FORMATION_VOLUMES"
 	VolumesAwaited  = "awaited"
-	// ReasonRestoringVolumes begins the VM's reason meanwhile. Other versions of form match on it.
+	// ReasonRestoringVolumes begins the VM's reason meanwhile. codes.FromText matches on it.
 	ReasonRestoringVolumes = "its volumes are being restored"
 	// VolumesCommand names the variable with the command that fills the volumes. After an
 	// interruption, running that command again resumes the work.

@@ -67,7 +67,7 @@ func NewHostKey() (public string, err error) { return NewHostKeySeed().Public(),
 // maxHostKeyFile is ten times the size of a key file.
 const maxHostKeyFile = 4 << 10
 
-// ReadHostKey reads the key that a guest has generated itself, as those of older versions do.
+// ReadHostKey reads the key on a guest's disk. A stored disk may have a key for which the node has no seed.
 // openExec starts a command in that guest.
 func ReadHostKey(ctx context.Context, openExec func(ExecRequest) (net.Conn, error)) (HostKeySeed, error) {
 	conn, err := openExec(ExecRequest{Argv: []string{"cat", hostKeyLink}, User: "root", Workdir: "/"})

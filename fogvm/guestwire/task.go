@@ -9,8 +9,8 @@ import (
 // Its value is a Task as text.
 const TaskVariable = "FORMATION_TASK"
 
-// ReasonTaskAbandoned is the reason of a task's guest that form no longer uses. Older versions of form
-// match on it.
+// ReasonTaskAbandoned is the reason of a task's guest that form no longer uses. codes.FromText
+// matches on it.
 const ReasonTaskAbandoned = "the task is over; the next form run removes it"
 
 // Task describes a guest that starts no program at boot. It runs one command instead of its

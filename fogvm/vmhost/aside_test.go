@@ -108,7 +108,7 @@ func TestDiskIsSetAsideAndComesBack(t *testing.T) {
 	}
 }
 
-// This includes a disk whose definition an older version wrote without the pack.
+// This includes a disk whose stored definition lacks the pack.
 func TestDiskRemembersItsPack(t *testing.T) {
 	r := small(t)
 	m := r.manage(t)

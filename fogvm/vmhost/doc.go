@@ -5,6 +5,7 @@
 // no longer desired. Package vmspec defines a VM and its status. The keeper (package keeper) starts the VM's shim
 // (internal/shim) and its QEMU. The shim serves the VM on a unix socket in its run directory (internal/shimwire and
 // internal/rundir). VMs outlive an upgrade, so that protocol and those files must stay compatible.
+// The Manager restarts a VM once if its shim is from before version bac285a6.
 //
 // Guarantees:
 //   - Sync is idempotent. Two VMs with different IDs never share a disk.

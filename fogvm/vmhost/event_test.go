@@ -17,7 +17,7 @@ import (
 	"github.com/formthefog/formation/internal/testing/testwait"
 )
 
-// This covers the reasons of this version's shims and of older ones.
+// This covers the reasons that shims give, and those in stored states.
 func TestShimReasonsMapToCauses(t *testing.T) {
 	killed := exec.Command("sh", "-c", "kill -9 $$").Run()
 	failed := exec.Command("sh", "-c", "exit 3").Run()

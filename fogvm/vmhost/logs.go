@@ -19,7 +19,7 @@ import (
 // keptLogsDir, in a Manager's Dir, has the logs of run directories that are gone.
 const keptLogsDir = ".logs"
 
-// LogLine is one line of output. Its Time is zero if the shim of a released version wrote it.
+// LogLine is one line of output. Its Time is zero if a stored log has the line without one.
 type LogLine = vmlog.Line
 
 // LogLines returns the output of the entrypoint, or of the console, from the host's files. The

@@ -315,7 +315,7 @@ func (w *worker) run(ctx context.Context) (deleted bool) {
 	}
 }
 
-// notePack adds the pack to a definition that an older version wrote without it.
+// notePack adds the pack to a stored definition that lacks it.
 func (w *worker) notePack(pack string) error {
 	if pack == "" || w.have.VM.Pack != "" {
 		return nil

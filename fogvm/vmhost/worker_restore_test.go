@@ -111,7 +111,7 @@ func TestOnlyUploadsThatNoSpecNamesExpire(t *testing.T) {
 	h.wantRestored("named", 4)
 }
 
-// An older form restores through a checkpoint. The app may then fail, for example without its secrets.
+// A client may restore through a checkpoint and a restart. The app may then fail, for example without its secrets.
 func TestCheckpointKeepsAReplicaHereBeforeItsFirstGoodStart(t *testing.T) {
 	h := newTableHost(t, t.TempDir())
 	h.backUp("rows-4")

@@ -44,7 +44,7 @@ func TestNothingRunsWhileSecretsAreMissing(t *testing.T) {
 		if len(g.Entrypoint) > 0 || g.Health != nil || g.Init != guestwire.InitAgent || g.Hold == nil || g.Hold.Code != codes.Held || !strings.Contains(g.Hold.Reason, says) {
 			t.Errorf("held for %v: the guest gets %+v with the hold %+v; want no program, and %q", names, g, g.Hold, says)
 		} else if got := codes.FromText(g.Hold.Reason).Code; got != codes.Held {
-			t.Errorf("through an older node, which passes on only the text, the code is %s", got)
+			t.Errorf("the text alone implies the code %s", got)
 		}
 	}
 }

@@ -16,7 +16,7 @@ import (
 // no error, so the writing program never blocks. The next successful write logs how many were lost.
 type RotatingFile struct {
 	mu     sync.Mutex
-	open   *LogOpener // a pointer keeps the released type comparable
+	open   *LogOpener
 	max    int64
 	f      *os.File // nil after a failed rotation, and after Close
 	size   int64

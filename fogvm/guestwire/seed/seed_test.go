@@ -395,7 +395,7 @@ func TestUploadsLeaveOnlyByName(t *testing.T) {
 	v.boot(tree{"code": "1", "d/photo": "jpeg"})
 	all := tree{"code": "2", "new": "2", "d/photo": "jpeg"}
 	boot(Notes{Uploads: photo}, all, all)
-	boot(Notes{}, tree{"code": "1"}, tree{"code": "1", "d/photo": "jpeg"}) // a rollback, or an older form
+	boot(Notes{}, tree{"code": "1"}, tree{"code": "1", "d/photo": "jpeg"}) // a rollback
 	boot(Notes{}, tree{"code": "3"}, tree{"code": "3", "d/photo": "jpeg"})
 	boot(Notes{Removed: photo}, tree{"code": "4"}, tree{"code": "4"})
 

@@ -26,7 +26,7 @@ func newChunk(data []byte, start Start, modified time.Time) chunk {
 	return chunk{rest: data, start: start, at: modified.UnixNano()}
 }
 
-// cutLine returns the first line. It splits a long line, which an older shim may have written.
+// cutLine returns the first line. It splits a long line, which a stored log may have.
 func cutLine(data []byte) (line, rest []byte, complete bool) {
 	limit := MaxLineBytes
 	if parseRecord(data).nanos != 0 {

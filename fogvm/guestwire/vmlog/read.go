@@ -203,7 +203,7 @@ func (r *reader) selectLines(chunks []chunk, past bool) iter.Seq[Line] {
 func latestStart(chunks []chunk, pack Start) (start Start, found bool) {
 	seen := map[Start]bool{}
 	for rec := range merge(chunks) {
-		// The lines of an older shim have no time, so their position does not show when it began.
+		// A stored log may have lines without a time. Their position does not show when their start began.
 		if rec.start.hasPackOf(pack) && (!found || rec.marker || rec.nanos != 0 && !seen[rec.start]) {
 			start, found = rec.start, true
 		}

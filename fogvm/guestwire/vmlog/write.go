@@ -2,8 +2,8 @@
 //
 // A log file has one record on each line: the byte 0x1e, the time in nanoseconds since 1970 (19
 // digits), the Start (8 hexadecimal digits), a space and the text. A record with "!" in place of the
-// space has no text, and marks the start of a shim. Any other line is text without a time, as the
-// shims of released versions write it.
+// space has no text, and marks the start of a shim. Any other line is text without a time, as stored
+// logs of version acb620b3 have it.
 //
 // The package guarantees that a guest cannot forge a time, and that a reader gets each line once,
 // while files are rotated and moved. It does not guarantee that lines survive a power cut.

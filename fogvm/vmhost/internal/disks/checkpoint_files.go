@@ -32,7 +32,7 @@ type checkpointNote struct {
 	Mark     string `json:"mark,omitempty"`      // identifies its copy; see CopyRequest.Since
 	DiskMark string `json:"disk_mark,omitempty"` // like Mark, for its copy of the disk
 	Dropped  bool   `json:"dropped,omitempty"`   // deleted, but later checkpoints may need its files
-	// These tell which files it was made with, so that a missing or shorter one shows. Older notes lack them.
+	// These tell which files it was made with, so that a missing or shorter one shows. A stored note may lack them.
 	WholeBytes [partCount]uint64 `json:"whole_bytes,omitzero"`
 	HasChanges [partCount]bool   `json:"has_changes,omitzero"`
 }

@@ -12,7 +12,7 @@ import (
 	"github.com/formthefog/formation/internal/durable"
 )
 
-// An older form knows no bindings. It names a checkpoint in a request, and then signs a restart. The
+// A client of api.CheckpointReturn, such as form of version bac285a6, names a checkpoint in a request, and then signs a restart. The
 // second step may never happen, so the request applies only to a restart, and it expires.
 
 const (

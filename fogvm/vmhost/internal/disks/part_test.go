@@ -250,7 +250,7 @@ func TestCheckpointsOfAVMWithoutVolumes(t *testing.T) {
 	v := newServer(t, content{diskPart: "ab"})
 	must(t, v.s.TakeCheckpointWithDisk(t.Context(), "web-0", "one", ""))
 	if err := v.s.RequestRestore("web-0", "one"); err == nil {
-		t.Error("an older form can restore nothing of this checkpoint, and was not refused")
+		t.Error("a request for the volumes alone can restore nothing of this checkpoint, and was not refused")
 	}
 	delete(v.host.replicas, "web-0")
 	must(t, errors.Join(v.s.MarkVolumesLeft("web-0"), v.s.Tidy()))

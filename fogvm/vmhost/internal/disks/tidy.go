@@ -36,7 +36,7 @@ func (s *Store) Tidy() error {
 	s.asideMu.Lock()
 	defer s.asideMu.Unlock()
 	var errs []error
-	for _, in := range []string{".", asideDir} { // older versions used the latter
+	for _, in := range []string{".", asideDir} { // a stored data folder may have trash in the latter
 		left, err := filepath.Glob(filepath.Join(s.dir, in, trashPrefix+"*"))
 		if err != nil {
 			return err

@@ -178,7 +178,7 @@ func StartChild(cmd *exec.Cmd, changesUser bool, prepareThread func() error) (<-
 	return exited, <-started
 }
 
-// Prefixes of the errors from DescribeExit. Older versions match on them.
+// Prefixes of the errors from DescribeExit. codes.FromText matches on them.
 const (
 	endedBySignal = "QEMU ended by "
 	EndedQEMU     = "QEMU ended"

@@ -105,7 +105,7 @@ func (q *Client) failPending() {
 	q.waiting = nil
 }
 
-// ErrGone means that QEMU closed the monitor. Older versions of form match on its text.
+// ErrGone means that QEMU closed the monitor. codes.FromText matches on its text.
 var ErrGone = codes.VMEnded.Wrap(errors.New("qmp: QEMU is gone"))
 
 // Execute runs a command without arguments.

@@ -53,7 +53,7 @@ func IsShimAlive(dir string) (bool, error) {
 // Manager may kill them.
 type SavedState struct {
 	vmspec.Status
-	KeeperPID int `json:"keeper_pid,omitempty"` // 0: the shim is the only process, as in released versions
+	KeeperPID int `json:"keeper_pid,omitempty"` // 0 in a stored state of version acb620b3, whose shim was the only process
 }
 
 // UsageDirOf returns the UsageDir that belongs to a run directory.

@@ -225,7 +225,7 @@ func TestAHungBootIsTriedAgain(t *testing.T) {
 	}
 }
 
-// The text of an end must imply its code, because an older formd passes on only the text.
+// The text of an end must imply its code, because a claim omits a code that its text implies.
 func TestEndsOfAVMHaveCodes(t *testing.T) {
 	for _, c := range []struct {
 		shutdown, console string

@@ -7,7 +7,7 @@ import (
 	"github.com/formthefog/formation/internal/codes"
 )
 
-// Prefixes of the reason that a shim gives when its VM ends. Older versions match on them.
+// Prefixes of the reason that a shim gives when its VM ends. codes.FromText matches on them.
 const (
 	EndedPanic    = "the guest's kernel panicked"
 	EndedPowerOff = "the guest powered itself off"

@@ -30,7 +30,7 @@ func (v SharedVMs) checkRoom(id string) error {
 		return nil // it has no files, so there is nothing to copy
 	}
 	owner, err := stmt.ParseKey(all[at].Owner)
-	if err != nil || v.Share(owner) == 0 { // a VM of the first version has no recorded owner
+	if err != nil || v.Share(owner) == 0 { // a stored definition may lack the owner
 		return nil
 	}
 	var used uint64

@@ -42,8 +42,8 @@ func (g *Rules) Remember(ctx context.Context) error {
 		func(s standing, owner stmt.Key) bool { return slices.Contains(s.proven, owner) })
 }
 
-// AdoptUsers entitles the owners that use a pack of this node without a proof. Call it once, when the node's last run
-// was of a version that gave every pack without a mark to every member.
+// AdoptUsers entitles the owners that use a pack of this node without a proof. Call it once, when the node's stored
+// record has protocol 0. The packs of such a data folder may lack marks, which gave them to every member.
 func (g *Rules) AdoptUsers(ctx context.Context) error {
 	return g.markUsers(ctx, func(_ *appspec.Spec, marks []mark) bool { return len(marks) == 0 }, func(standing, stmt.Key) bool { return true })
 }

@@ -114,8 +114,8 @@ type Config struct {
 	// StartsBeside is true if VMs knows vmhost.VM.Next, and two VMs of a replica do not conflict.
 	StartsBeside bool
 
-	// OpenExec starts a command in a guest. Without it, the SSH host key of an older guest ends with
-	// its disk.
+	// OpenExec starts a command in a guest. Without it, an SSH host key that only a stored disk has
+	// ends with that disk.
 	OpenExec func(ctx context.Context, id string, req guestwire.ExecRequest) (net.Conn, error)
 	// Streams lets SSH host keys follow their replicas to other nodes. It may be nil.
 	Streams Streams

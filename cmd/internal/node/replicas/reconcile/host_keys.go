@@ -102,7 +102,7 @@ func (k *hostKeyStore) prepareKey(ctx context.Context, w plan.World, v plan.VM) 
 	return true
 }
 
-// update reads the keys that guests have generated, fetches those of the slots in standby, and
+// update reads the keys that only the disks have, fetches those of the slots in standby, and
 // deletes those of deleted instances.
 func (k *hostKeyStore) update(ctx context.Context, w plan.World, standby []plan.Slot) {
 	vms := k.r.cfg.VMs.List()

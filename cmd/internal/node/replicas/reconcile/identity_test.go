@@ -163,8 +163,8 @@ func TestSecondSlotKeepsItsIdentity(t *testing.T) {
 	}
 }
 
-// A guest of an older version has generated its key itself. The node keeps that key for the next disk.
-func TestHostKeyOfAnOlderGuestIsKept(t *testing.T) {
+// A stored disk may have a key that its guest has generated. The node keeps that key for the next disk.
+func TestHostKeyOfAStoredDiskIsKept(t *testing.T) {
 	t.Parallel()
 	m := newMachine(t, newHub(), newLibrary(), 1)
 	o := ship(t, m, m.lib.add("web", rootnode.RunConfig{}), 1)

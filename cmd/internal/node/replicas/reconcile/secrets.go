@@ -282,7 +282,7 @@ func sameKeys(a, b []stmt.Key) bool {
 // isHopeful reports whether another node may still provide the secrets.
 func (q *secretFetch) isHopeful() bool { return len(q.from) > 0 && q.rounds < roundsBeforeHelp }
 
-// claimReason describes the missing secrets for a claim. Older versions match on the prefix
+// claimReason describes the missing secrets for a claim. codes.FromText matches on the prefix
 // crdt.AwaitsSecrets.
 func (q *secretFetch) claimReason(instance string, old bool) string {
 	what := crdt.AwaitsSecrets

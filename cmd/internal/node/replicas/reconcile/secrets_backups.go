@@ -16,7 +16,7 @@ func isForGuest(s crdt.Secret) bool { return s.Name != appspec.BackupsSecret }
 
 func hasGuestSecrets(list []crdt.Secret) bool { return slices.ContainsFunc(list, isForGuest) }
 
-// mayReceive is false for a node that is too old to keep the secret from its guests.
+// mayReceive is false for a node that does not promise, by its label, to keep the secret from its guests.
 func mayReceive(view *crdt.View, node stmt.Key, secret string) bool {
 	n, _ := view.Node(node)
 	return secret != appspec.BackupsSecret || n.Labels[nodelabel.Backups] == nodelabel.BackupsMade

@@ -184,7 +184,7 @@ func (r *Reconciler) syncVMs(ctx context.Context, w plan.World, want []plan.VM) 
 		r.cfg.SetDeletedFunc(func(id, owner string) bool {
 			k, err := stmt.ParseKey(owner)
 			if err != nil {
-				k = before[id].Owner // an older version defined it, without OwnerKey
+				k = before[id].Owner // a stored definition may lack OwnerKey
 			}
 			return w.VMDeleted(id, k) || isTaskVM(w, id, owner)
 		})

@@ -116,7 +116,7 @@ func admissionReason(err error) string {
 	return "stranger"
 }
 
-// notMemberPhrase is part of every refusal of a non-member node. The doctor of older versions
+// notMemberPhrase is part of every refusal of a non-member node. codes.FromText
 // matches on it.
 const notMemberPhrase = "is not a member of this network"
 
@@ -180,7 +180,7 @@ func (a *Admission) admitSession(v *crdt.View, from peer.ID, key stmt.Key, raw [
 	if err != nil {
 		return fmt.Errorf("session: %w", err)
 	}
-	// Older versions of form match on "form member add", "a ticket admits it" and
+	// codes.FromText matches on "form member add", "a ticket admits it" and
 	// "form key device add" in these refusals.
 	if v.Revoked(owner) && !v.OwnerAllowed(owner) {
 		return codes.OwnerRemoved.Wrap(fmt.Errorf("owner %s was removed from this network; to readmit it, run on the node with the root key: form member add", owner))

@@ -69,7 +69,7 @@ func TestAGiverCannotBlockAChange(t *testing.T) {
 	}{
 		"silent":   {func(net.Conn) {}, askTimeout, os.ErrDeadlineExceeded},
 		"refusing": {refuse, maxWait, nil},
-		"older":    {func(c net.Conn) { c.Close() }, 0, io.ErrClosedPipe},
+		"closing":  {func(c net.Conn) { c.Close() }, 0, io.ErrClosedPipe},
 	} {
 		synctest.Test(t, func(t *testing.T) {
 			began := time.Now()
