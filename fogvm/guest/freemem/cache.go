@@ -1,12 +1,13 @@
 package freemem
 
 import (
+	"cmp"
 	"errors"
 	"os"
-	"strconv"
-	"strings"
 	"syscall"
 	"time"
+
+	"github.com/prometheus/procfs"
 )
 
 const (
@@ -21,16 +22,15 @@ const (
 // use is in bytes. cache omits what programs have mapped, which the kernel does not drop.
 type use struct{ all, cache, dirty int64 }
 
-func parseUse(meminfo string) use {
-	m := map[string]int64{}
-	for line := range strings.Lines(meminfo) {
-		name, rest, _ := strings.Cut(line, ":")
-		if kib, err := strconv.ParseInt(strings.Trim(rest, " kB\n"), 10, 64); err == nil {
-			m[name] = kib << 10
-		}
-	}
-	mappedFiles := max(m["Mapped"]-m["Shmem"], 0) // at least
-	return use{all: m["MemTotal"] - m["MemFree"], cache: m["Cached"] - m["Shmem"] - mappedFiles, dirty: m["Dirty"] + m["Writeback"]}
+func readUse(proc procfs.FS) (use, error) {
+	m, err := proc.Meminfo()
+	bytes := func(kib *uint64) int64 { return int64(*cmp.Or(kib, new(uint64))) << 10 } // nil: the kernel lacks the line
+	mappedFiles := max(bytes(m.Mapped)-bytes(m.Shmem), 0)                              // at least
+	return use{
+		all:   bytes(m.MemTotal) - bytes(m.MemFree),
+		cache: bytes(m.Cached) - bytes(m.Shmem) - mappedFiles,
+		dirty: bytes(m.Dirty) + bytes(m.Writeback),
+	}, err
 }
 
 // cacheLimit is the use above which the guest drops its page cache. The zero value is none.

@@ -13,10 +13,10 @@ import (
 	"os"
 	"path/filepath"
 	"slices"
-	"strconv"
-	"strings"
 	"sync"
 	"time"
+
+	"github.com/prometheus/procfs"
 )
 
 const (
@@ -30,6 +30,10 @@ const (
 // Return works until ctx ends, if the VM has a balloon. It leaves the guest's first moments to its app, unless the
 // host is short. headroom delivers each guestwire.Control.Headroom.
 func Return(ctx context.Context, headroom <-chan int64, loadModule func(name string)) error {
+	proc, err := procfs.NewDefaultFS()
+	if err != nil {
+		return err
+	}
 	var limit cacheLimit
 	var pieces joiner
 	load := sync.OnceFunc(func() { loadModule("virtio_balloon") })
@@ -47,11 +51,10 @@ func Return(ctx context.Context, headroom <-chan int64, loadModule func(name str
 			return nil
 		}
 		load()
-		text, err := os.ReadFile("/proc/meminfo")
+		use, err := readUse(proc)
 		if err != nil {
 			return err
 		}
-		use := parseUse(string(text))
 		if told != nil {
 			limit.set(use, *told)
 		}
@@ -59,7 +62,7 @@ func Return(ctx context.Context, headroom <-chan int64, loadModule func(name str
 			err = dropCache(use)
 		}
 		if err == nil && (told != nil && *told < 0 || time.Since(pieces.at) >= interval) {
-			err = pieces.join()
+			err = pieces.join(proc)
 		}
 		if err != nil {
 			return err
@@ -73,11 +76,11 @@ type joiner struct {
 	least int       // bytes in small pieces, since they were last joined
 }
 
-func (j *joiner) join() error {
-	now, err := readSmallPieces()
+func (j *joiner) join(proc procfs.FS) error {
+	now, err := readSmallPieces(proc)
 	if j.at, j.least = time.Now(), min(j.least, now); err == nil && now >= j.least+worthJoining {
 		if err = os.WriteFile("/proc/sys/vm/compact_memory", []byte("1"), 0); err == nil {
-			j.least, err = readSmallPieces()
+			j.least, err = readSmallPieces(proc)
 		}
 	}
 	return err
@@ -91,19 +94,13 @@ func hasBalloon() bool {
 	})
 }
 
-func readSmallPieces() (bytes int, err error) {
-	text, err := os.ReadFile("/proc/buddyinfo")
-	return countSmallPages(string(text)) * os.Getpagesize(), err
-}
-
-// countSmallPages reads lines such as "Node 0, zone DMA32 5 3 …", with the free blocks of each order.
-func countSmallPages(buddyinfo string) (pages int) {
-	for line := range strings.Lines(buddyinfo) {
-		for i, field := range strings.Fields(line) {
-			if blocks, err := strconv.Atoi(field); err == nil && i >= 4 && i-4 < reportedOrder {
-				pages += blocks << (i - 4)
-			}
+// readSmallPieces returns the free memory in blocks that are too small for the driver to report.
+func readSmallPieces(proc procfs.FS) (bytes int, err error) {
+	zones, err := proc.BuddyInfo()
+	for _, zone := range zones {
+		for order, blocks := range zone.Sizes[:min(len(zone.Sizes), reportedOrder)] {
+			bytes += int(blocks) << order * os.Getpagesize()
 		}
 	}
-	return pages
+	return bytes, err
 }

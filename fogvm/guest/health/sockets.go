@@ -23,6 +23,9 @@ type Listener struct {
 }
 
 // ReadListeners reads the kernel's table of TCP sockets, /proc/net/tcp or tcp6.
+//
+// procfs's NetTCP is deprecated, and keeps every connection in memory. A busy guest has tens of thousands, and each
+// health check reads the table.
 func ReadListeners(table io.Reader) ([]Listener, error) {
 	var out []Listener
 	lines := bufio.NewScanner(table)
