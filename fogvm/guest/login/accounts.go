@@ -10,6 +10,8 @@ import (
 	"strconv"
 	"strings"
 
+	"github.com/moby/sys/user"
+
 	"github.com/formthefog/formation/fogvm/guestwire"
 	"github.com/formthefog/formation/store/run"
 )
@@ -34,6 +36,8 @@ const (
 
 // AddUsers adds or updates users, and keeps all other lines. shell is the default login shell.
 // Users with Sudo join the group sudo, which is created if it is missing.
+//
+// It edits lines, because package user cannot write the files, and drops the lines that it does not understand.
 func (a Accounts) AddUsers(users []guestwire.User, shell string) (Accounts, error) {
 	passwd, shadow := splitLines(a.Passwd), splitLines(a.Shadow)
 	group, gshadow := splitLines(a.Group), splitLines(a.Gshadow)
@@ -130,24 +134,23 @@ func (a Accounts) HasUser(name string) bool { return findEntry(splitLines(a.Pass
 
 // LookupUser finds an account by its name or UID.
 func (a Accounts) LookupUser(name string) (Account, error) {
-	for _, line := range splitLines(a.Passwd) {
-		if entryField(line, 0) != name && entryField(line, 2) != name {
-			continue
-		}
-		uid, err1 := strconv.Atoi(entryField(line, 2))
-		gid, err2 := strconv.Atoi(entryField(line, 3))
-		if err1 != nil || err2 != nil {
-			return Account{}, fmt.Errorf("user %s: malformed passwd line", name)
-		}
-		acc := Account{Name: entryField(line, 0), UID: uid, GID: gid, Home: entryField(line, 5), Shell: entryField(line, 6)}
-		for _, g := range splitLines(a.Group) {
-			if id, err := strconv.Atoi(entryField(g, 2)); err == nil && id != gid && slices.Contains(strings.Split(entryField(g, 3), ","), acc.Name) {
-				acc.Groups = append(acc.Groups, id)
-			}
-		}
-		return acc, nil
+	users, err := user.ParsePasswdFilter(strings.NewReader(a.Passwd), func(u user.User) bool { return u.Name == name || strconv.Itoa(u.Uid) == name })
+	if err != nil {
+		return Account{}, fmt.Errorf("read passwd: %w", err)
 	}
-	return Account{}, fmt.Errorf("no user %q in the guest", name)
+	if len(users) == 0 {
+		return Account{}, fmt.Errorf("no user %q in the guest", name)
+	}
+	u := users[0]
+	groups, err := user.ParseGroupFilter(strings.NewReader(a.Group), func(g user.Group) bool { return g.Gid != u.Gid && slices.Contains(g.List, u.Name) })
+	if err != nil {
+		return Account{}, fmt.Errorf("read group: %w", err)
+	}
+	acc := Account{Name: u.Name, UID: u.Uid, GID: u.Gid, Home: u.Home, Shell: u.Shell}
+	for _, g := range groups {
+		acc.Groups = append(acc.Groups, g.Gid)
+	}
+	return acc, nil
 }
 
 // EntrypointAccount returns the account that runs the entrypoint and its health check.
@@ -212,12 +215,14 @@ func usesID(list []string, id int) bool {
 
 // LookupGroup returns the GID of a group.
 func (a Accounts) LookupGroup(name string) (int, error) {
-	groups := splitLines(a.Group)
-	i := findEntry(groups, name)
-	if i < 0 {
+	groups, err := user.ParseGroupFilter(strings.NewReader(a.Group), func(g user.Group) bool { return g.Name == name })
+	if err != nil {
+		return 0, fmt.Errorf("read group: %w", err)
+	}
+	if len(groups) == 0 {
 		return 0, fmt.Errorf("no group %q in the guest", name)
 	}
-	return strconv.Atoi(entryField(groups[i], 2))
+	return groups[0].Gid, nil
 }
 
 // FindSessionUser resolves the user of an exec request. In an image, name may have any form that
