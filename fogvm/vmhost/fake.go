@@ -283,7 +283,7 @@ type fakeVM struct {
 func (v *fakeVM) playScript() {
 	v.meter.SetState(true, false)
 	v.setSleep(v.vm.Sleep)
-	if v.vm.Fenced {
+	if v.vm.Leased {
 		v.setLease(0)
 	}
 	if v.gate != nil {

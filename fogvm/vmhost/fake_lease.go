@@ -11,7 +11,7 @@ import (
 // setLease lets the VM run until the given time, and then pauses it as a shim would.
 func (v *fakeVM) setLease(until time.Duration) {
 	v.updateStatus(func(s *vmspec.Status) {
-		s.Fenced, s.HeldUntil = true, shimwire.NewLeaseEnd(s.HeldUntil, until)
+		s.Leased, s.HeldUntil = true, shimwire.NewLeaseEnd(s.HeldUntil, until)
 		v.applyLease(s)
 	})
 }
@@ -26,7 +26,7 @@ func (v *fakeVM) applyLease(s *vmspec.Status) {
 		v.held = *s
 		s.Phase, s.Ready, s.Reason = vmspec.Unhealthy, false, shimwire.PausedReason
 	case left > 0 && paused:
-		v.held.Fenced, v.held.HeldUntil = true, s.HeldUntil
+		v.held.Leased, v.held.HeldUntil = true, s.HeldUntil
 		*s, v.held = v.held, vmspec.Status{}
 	}
 	if left > 0 {

@@ -432,7 +432,7 @@ func (m *Manager) OpenExec(ctx context.Context, id string, req guestwire.ExecReq
 	return m.openStream(ctx, id, shimwire.Request{Op: shimwire.OpExec, Exec: &req})
 }
 
-// RunUntil lets a started, fenced VM run until the given time since boot (package boottime), and
+// RunUntil lets a started, leased VM run until the given time since boot (package boottime), and
 // resumes the VM if it paused for lack of a lease. It never shortens a lease. The shim pauses the
 // VM at that time, even if the Manager is gone.
 func (m *Manager) RunUntil(ctx context.Context, id string, until time.Duration) error {
@@ -446,7 +446,7 @@ func (m *Manager) RunUntil(ctx context.Context, id string, until time.Duration) 
 	return nil
 }
 
-// Pause ends the lease of a started, fenced VM. The VM pauses at once, until RunUntil resumes it.
+// Pause ends the lease of a started, leased VM. The VM pauses at once, until RunUntil resumes it.
 func (m *Manager) Pause(ctx context.Context, id string) error {
 	inst, err := m.findRunning(id)
 	if err != nil {

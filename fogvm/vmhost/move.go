@@ -37,7 +37,7 @@ func (m *Manager) checkMayMove(vm vmspec.VM) error {
 	switch {
 	case vm.Confidential != nil:
 		return livemove.Impossible.Because("it is confidential")
-	case vm.Fenced:
+	case vm.Leased:
 		return livemove.Impossible.Because("it has PARTITION fence")
 	case m.cfg.Bridge != nil:
 		return livemove.Impossible.Because("one of the two nodes puts its guests on a bridge")

@@ -83,7 +83,7 @@ for a in "$@"; do [ "$a" = -S ] && s=-S; done
 exec qemu-system-x86_64 -name guest=web-0 -nodefaults -no-user-config -display none -machine q35 -accel tcg -m 16M -bios `+rom+` \
 	-chardev socket,id=qmp,fd=3 -mon chardev=qmp,mode=control -chardev socket,id=console,fd=4 -serial chardev:console $s
 `)
-	vm := vmspec.VM{ID: "web-0", Incarnation: "1", Run: true, Fenced: true, Kernel: rom, Lowers: []string{rom}, VCPU: 1, MemoryBytes: vmspec.MinMemory, DiskBytes: vmspec.MinDisk}
+	vm := vmspec.VM{ID: "web-0", Incarnation: "1", Run: true, Leased: true, Kernel: rom, Lowers: []string{rom}, VCPU: 1, MemoryBytes: vmspec.MinMemory, DiskBytes: vmspec.MinDisk}
 	file(rundir.DiskFile, "")
 	must(t, durable.SaveJSON(filepath.Join(dir, rundir.SpecFile), vmspec.Spec{VM: vm, QEMU: script, Accel: "tcg", Initramfs: rom, StopTimeout: time.Second}))
 	q := &qemuHypervisor{cfg: Config{ShimCommand: []string{os.Args[0], shimVerb}}, log: testLogger(t)}
@@ -141,7 +141,7 @@ func (k *ticker) endsBy(until time.Duration) {
 	if last > until+shim.PauseTimeout {
 		k.t.Errorf("the VM ran until %v, but its lease expired at %v", last, until)
 	}
-	if s := k.status(); s.Phase != vmspec.Unhealthy || s.Ready || s.Reason != shimwire.PausedReason || !s.Fenced {
+	if s := k.status(); s.Phase != vmspec.Unhealthy || s.Ready || s.Reason != shimwire.PausedReason || !s.Leased {
 		k.t.Errorf("the paused VM has the wrong status: %+v", s)
 	}
 }
@@ -227,10 +227,10 @@ func TestLeaseOutlivesTheDaemon(t *testing.T) {
 
 func TestFakeEnforcesLeases(t *testing.T) {
 	r := fakeRig(t)
-	r.vm.Fenced = true
+	r.vm.Leased = true
 	m := r.manage(t)
 	m.sync(t, r.vm)
-	paused := func(s vmspec.Status) bool { return s.Fenced && !s.Ready && s.Reason == shimwire.PausedReason }
+	paused := func(s vmspec.Status) bool { return s.Leased && !s.Ready && s.Reason == shimwire.PausedReason }
 	m.await(t, r, "web-0", "paused", paused)
 	until := boottime.Now() + 300*time.Millisecond
 	if err := m.RunUntil(t.Context(), "web-0", until); err != nil {

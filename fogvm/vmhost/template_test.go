@@ -108,12 +108,12 @@ func TestVMsStartFromATemplate(t *testing.T) {
 			t.Errorf("in use: %v, %v", used, err)
 		}
 	})
-	t.Run("a fenced VM waits for its lease", func(t *testing.T) {
-		vm := named("fenced-0")
-		vm.Fenced = true
+	t.Run("a leased VM waits for its lease", func(t *testing.T) {
+		vm := named("leased-0")
+		vm.Leased = true
 		m.sync(t, vm)
 		if s := m.await(t, r, vm.ID, "paused", func(s vmspec.Status) bool { return s.Reason == shimwire.PausedReason }); !s.AgentAt.IsZero() {
-			t.Errorf("the fenced VM ran without a lease: %+v", s)
+			t.Errorf("the leased VM ran without a lease: %+v", s)
 		}
 		if err := m.RunUntil(t.Context(), vm.ID, boottime.Now()+time.Hour); err != nil {
 			t.Fatal(err)
@@ -201,7 +201,7 @@ func TestWhichVMsShareATemplate(t *testing.T) {
 		change func(*vmspec.VM)
 		shared string
 	}{
-		{"replica", func(vm *vmspec.VM) { vm.ID, vm.Guest.Slot, vm.Fenced = "a-1", 1, true }, "[pack base]"},
+		{"replica", func(vm *vmspec.VM) { vm.ID, vm.Guest.Slot, vm.Leased = "a-1", 1, true }, "[pack base]"},
 		{"disk", func(vm *vmspec.VM) { vm.DiskBytes = 1 << 30 }, "[pack base]"},
 		{"number of disks", func(vm *vmspec.VM) { vm.VolumeBytes = 1 << 30 }, "[base]"},
 		{"environment", func(vm *vmspec.VM) { vm.Guest.Env = []guestwire.EnvVar{{Key: "A", Value: "b"}} }, "[pack base]"},

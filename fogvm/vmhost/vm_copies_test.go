@@ -23,7 +23,7 @@ func TestGuestUsesCopiedDisks(t *testing.T) {
 	t.Parallel()
 	a, b := newCopyNode(t, copiedRig(t).limited(t, generous), 1), newCopyNode(t, copiedRig(t), 2)
 	vm, ctx := a.r.vm, t.Context()
-	vm.Fenced = true
+	vm.Leased = true
 	a.found(b)
 	a.sync(t, vm)
 	log := a.runningLog()
@@ -75,7 +75,7 @@ func TestGuestUsesCopiedDisks(t *testing.T) {
 	must(t, c.Close())
 
 	b.hold(2)
-	vm.Fenced = false
+	vm.Leased = false
 	b.run(vm)
 	if got := strings.Fields(b.shell(t, "cat /etc/kept; wc -l </data/rows")); strings.Join(got, " ") != "system 2000" {
 		t.Errorf("the standby's guest has %q", got)

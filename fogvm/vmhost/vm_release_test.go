@@ -42,18 +42,18 @@ while True:
     time.sleep(0.1)
 `
 
-// For a fenced VM without a lease, the checkpoint has the content at its pause.
+// For a leased VM without a lease, the checkpoint has the content at its pause.
 func TestReleaseCheckpointHasTheLastConfirmedWrite(t *testing.T) {
 	t.Parallel()
-	for _, fenced := range []bool{false, true} {
-		t.Run(fmt.Sprintf("fenced=%v", fenced), func(t *testing.T) {
-			if fenced {
+	for _, leased := range []bool{false, true} {
+		t.Run(fmt.Sprintf("leased=%v", leased), func(t *testing.T) {
+			if leased {
 				testtier.NeedAll(t)
 			}
 			t.Parallel()
 			r := quickRig(t)
 			r.cfg.CheckpointEvery = time.Hour
-			r.vm.OwnerKey, r.vm.Pack, r.vm.Fenced = "olga", "first", fenced
+			r.vm.OwnerKey, r.vm.Pack, r.vm.Leased = "olga", "first", leased
 			r.vm.VolumeBytes, r.vm.Guest.Volumes = 256<<20, []run.Volume{{Path: "/data", Bytes: 256 << 20}}
 			r.vm.Guest.Entrypoint, r.vm.Guest.Expose = []string{"python3", "-c", countingScript}, nil
 			r.vm.Guest.Health = readyAtOnce
@@ -77,21 +77,21 @@ func TestReleaseCheckpointHasTheLastConfirmedWrite(t *testing.T) {
 			}
 			m := r.manage(t)
 			m.sync(t, r.vm)
-			if fenced {
-				m.await(t, r, "web-0", "held", func(s vmspec.Status) bool { return s.Fenced && s.ShimPID != 0 })
+			if leased {
+				m.await(t, r, "web-0", "held", func(s vmspec.Status) bool { return s.Leased && s.ShimPID != 0 })
 				if err := m.RunUntil(t.Context(), "web-0", boottime.Now()+time.Hour); err != nil {
 					t.Fatal(err)
 				}
 			}
 			m.await(t, r, "web-0", "ready", func(s vmspec.Status) bool { return ready(s) && s.HasVolumes })
 			testwait.Until(t, time.Minute, "some numbers", func() bool { return len(confirmed()) > 20 })
-			if fenced {
+			if leased {
 				if err := m.Pause(t.Context(), "web-0"); err != nil {
 					t.Fatal(err)
 				}
 			}
 			second := r.vm
-			second.Pack, second.Incarnation, second.Fenced, second.Restart = "second", "second", false, r.vm.Restart+1
+			second.Pack, second.Incarnation, second.Leased, second.Restart = "second", "second", false, r.vm.Restart+1
 			second.Guest.Entrypoint = []string{"sleep", "infinity"}
 			began := time.Now()
 			m.sync(t, second)
@@ -116,7 +116,7 @@ func TestReleaseCheckpointHasTheLastConfirmedWrite(t *testing.T) {
 			m.sync(t, second)
 			m.await(t, r, "web-0", "back", func(s vmspec.Status) bool { return ready(s) && s.Restart == second.Restart })
 			out, code := m.exec(t, "web-0", guestwire.ExecRequest{Argv: []string{"cat", "/data/n"}})
-			if got, err := strconv.Atoi(strings.TrimSpace(out)); code != 0 || err != nil || got < want || !fenced && got < 1000 {
+			if got, err := strconv.Atoi(strings.TrimSpace(out)); code != 0 || err != nil || got < want || !leased && got < 1000 {
 				t.Errorf("the old program confirmed write %d, and the checkpoint contains %q", want, out)
 			}
 		})

@@ -59,7 +59,7 @@ func adoptWithShim(t *testing.T, r *rig, answer error) (m *managed, replaced *at
 	}
 	first := r.manage(t)
 	first.sync(t, r.vm)
-	first.await(t, *r, "web-0", "started", func(s vmspec.Status) bool { return s.ShimPID != 0 && (s.HasVolumes || r.vm.Fenced) })
+	first.await(t, *r, "web-0", "started", func(s vmspec.Status) bool { return s.ShimPID != 0 && (s.HasVolumes || r.vm.Leased) })
 	first.end(t)
 	m = r.manage(t)
 	m.sync(t, r.vm)
@@ -125,7 +125,7 @@ func TestAShimThatKnowsTheRulesIsNotReplaced(t *testing.T) {
 // A paused guest cannot shut down.
 func TestTheRestartForAShimWaitsForTheLease(t *testing.T) {
 	r := small(t)
-	r.vm.Fenced = true
+	r.vm.Leased = true
 	m, replaced := adoptWithShim(t, &r, shimwire.ErrUnknownOp)
 	awaitRules(t, m)
 	if s := m.List()[0]; s.Launches != 0 || s.ShimPID == 0 || replaced.Load() != 0 {

@@ -42,7 +42,7 @@ func (w *worker) stepWithDisks(ctx context.Context) (gone bool, retry time.Durat
 		return err == nil, w.m.cfg.Backoff, err
 	}
 	if !listed {
-		if w.have != nil && !w.have.VM.Fenced && !w.m.isDiscarded(w.id, w.owner) { // other replicas take its place
+		if w.have != nil && !w.have.VM.Leased && !w.m.isDiscarded(w.id, w.owner) { // other replicas take its place
 			w.drainTime = drainWithHeir
 		}
 		hasLeft, err := w.leaveNode(ctx)

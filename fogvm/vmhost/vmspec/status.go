@@ -52,9 +52,9 @@ type Status struct {
 	// KilledAfter is set if this run's programs did not stop in time: it is the time that they had.
 	KilledAfter time.Duration `json:"killed_after,omitempty"`
 
-	// If Fenced is true, the VM runs only until HeldUntil, a time since the host's boot (package
+	// If Leased is true, the VM runs only until HeldUntil, a time since the host's boot (package
 	// boottime). HeldUntil is 0 without a lease.
-	Fenced    bool          `json:"fenced,omitempty"`
+	Leased    bool          `json:"fenced,omitempty"`
 	HeldUntil time.Duration `json:"held_until,omitempty"`
 
 	SSHHostKey string `json:"ssh_host_key,omitempty"`

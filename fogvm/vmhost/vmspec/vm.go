@@ -116,8 +116,8 @@ type VM struct {
 	// Sleep says when QEMU ends, and the shim saves the guest's memory. A change applies like one of Fence.
 	Sleep sleep.Rule `json:"sleep,omitzero"`
 
-	// Fenced makes the VM start paused, and run only as long as Manager.RunUntil allows.
-	Fenced bool `json:"fenced,omitempty"`
+	// Leased makes the VM start paused, and run only as long as Manager.RunUntil allows.
+	Leased bool `json:"fenced,omitempty"`
 
 	// Next, if not nil, is a second VM with the same ID, an empty disk and no volumes. It runs beside this one, and gets
 	// no connections. If a later Sync lists it in place of this one, it gets them, and keeps running while this one
@@ -163,7 +163,7 @@ func (v *VM) Validate() error {
 		return fmt.Errorf("%d bytes of memory: want whole MiB from 128 MiB to 256000 MiB", v.MemoryBytes)
 	case v.BorrowedBytes >= v.MemoryBytes:
 		return fmt.Errorf("%d bytes of borrowed memory: want less than its %d bytes", v.BorrowedBytes, v.MemoryBytes)
-	case v.Sleep.IsOn() && (v.Fenced || v.Confidential != nil):
+	case v.Sleep.IsOn() && (v.Leased || v.Confidential != nil):
 		return errors.New("a confidential VM, or one with a lease, cannot sleep")
 	case v.Kernel == "" || v.Initrd == "":
 		return errors.New("no kernel or no modules archive")
@@ -183,7 +183,7 @@ func (v *VM) Validate() error {
 		return fmt.Errorf("INIT %s is not supported on this host; use INIT systemd or agent", v.Guest.Init)
 	case v.Next == nil:
 		return nil
-	case v.Next.ID != v.ID || v.Next.Incarnation == v.Incarnation && v.Next.Restart == v.Restart || v.Next.VolumeBytes > 0 || v.Next.Fenced || v.Next.Next != nil:
+	case v.Next.ID != v.ID || v.Next.Incarnation == v.Incarnation && v.Next.Restart == v.Restart || v.Next.VolumeBytes > 0 || v.Next.Leased || v.Next.Next != nil:
 		return errors.New("the next VM needs the same ID and another start, and can have no volumes and no lease")
 	}
 	return v.Next.Validate()

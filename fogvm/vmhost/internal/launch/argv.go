@@ -114,7 +114,7 @@ func qemuArgv(spec vmspec.Spec, fd descriptors) []string {
 	q.SetCPUs(uint64(vm.VCPU))
 	q.SetDisplay("none")
 	args := q.Build()
-	if vm.Fenced || arrival != nil || fd.ram != 0 && !fd.template {
+	if vm.Leased || arrival != nil || fd.ram != 0 && !fd.template {
 		args = append(args, "-S") // start paused; the shim resumes it
 	}
 	add := func(option string, parts ...string) { args = append(args, option, strings.Join(parts, ",")) }

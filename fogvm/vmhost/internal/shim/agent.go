@@ -99,7 +99,7 @@ func (s *shim) wakeFromTemplate(ctx context.Context, m *qemuProcess) error {
 	if m.from == nil {
 		return nil
 	}
-	if !wakeup.Wait(ctx, m.resumed) { // a fenced VM may wait long, and needs the time at which it resumes
+	if !wakeup.Wait(ctx, m.resumed) { // a leased VM may wait long, and needs the time at which it resumes
 		return nil
 	}
 	disks := len(s.spec.VM.Lowers) + 1

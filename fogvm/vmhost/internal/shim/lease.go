@@ -14,7 +14,7 @@ import (
 	"github.com/formthefog/formation/internal/wakeup"
 )
 
-// A fenced VM runs only while its lease lasts. The shim enforces that, because formd, which renews
+// A leased VM runs only while its lease lasts. The shim enforces that, because formd, which renews
 // the lease, may be dead, and the host may have been suspended.
 
 // PauseTimeout is how long QEMU may take to pause a VM before it is killed. It is part of the
@@ -53,12 +53,12 @@ func (f *lease) checkLease() error {
 
 func (s *shim) setLease(until time.Duration) {
 	s.lease.setLease(until)
-	s.updateStatus(s.showFence)
+	s.updateStatus(s.showLease)
 }
 
-func (s *shim) showFence(st *vmspec.Status) { st.HeldUntil, st.Fenced = s.lease.leaseEnd() }
+func (s *shim) showLease(st *vmspec.Status) { st.HeldUntil, st.Leased = s.lease.leaseEnd() }
 
-// watchLease pauses a fenced VM when its lease ends and resumes it after a renewal, until ctx ends.
+// watchLease pauses a leased VM when its lease ends and resumes it after a renewal, until ctx ends.
 // It kills a VM that it cannot pause.
 func (s *shim) watchLease(ctx context.Context, m *qemuProcess) {
 	timer, err := boottime.NewTimer()
@@ -68,7 +68,7 @@ func (s *shim) watchLease(ctx context.Context, m *qemuProcess) {
 	} else {
 		defer timer.Close()
 	}
-	if !wakeup.Wait(ctx, m.monitorReady) { // a fenced VM does not run before this
+	if !wakeup.Wait(ctx, m.monitorReady) { // a leased VM does not run before this
 		return
 	}
 	for {

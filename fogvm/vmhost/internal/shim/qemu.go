@@ -77,7 +77,7 @@ func attachQEMU(child launch.Child, spec vmspec.Spec, from *templates.Template, 
 	m := &qemuProcess{
 		pid: child.PID, signal: child.Signal, exited: exited,
 		stderr: &bounded.Tail{Max: tailSize}, pauses: make(chan struct{}, 1), monitorReady: make(chan struct{}),
-		checkMayRun: func() error { return nil }, held: spec.VM.Fenced, jobs: map[string]chan error{}, migrated: make(chan string, 1),
+		checkMayRun: func() error { return nil }, held: spec.VM.Leased, jobs: map[string]chan error{}, migrated: make(chan string, 1),
 		disks: log, nbdNodes: map[string]string{}, namedRAM: from != nil || spec.Arrival != nil && spec.Arrival.Machine.NamedRAM,
 		hasBalloon: spec.HasBalloon(from != nil),
 	}

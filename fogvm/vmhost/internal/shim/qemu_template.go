@@ -81,7 +81,7 @@ func (m *qemuProcess) migrateDevices(ctx context.Context, name string, state *os
 	}
 }
 
-// resumeTemplate loads a template and starts the VM. A fenced VM stays paused until it has a lease.
+// resumeTemplate loads a template and starts the VM. A leased VM stays paused until it has a lease.
 func (m *qemuProcess) resumeTemplate(ctx context.Context, t *templates.Template) error {
 	if err := m.loadDevices(ctx, io.NewSectionReader(t.Devices, 0, maxDeviceState)); err != nil {
 		return err

@@ -103,7 +103,7 @@ func (s *shim) run(ctx context.Context) error {
 			if s.from != nil {
 				st.Template = s.from.Of
 			}
-			s.showFence(st)
+			s.showLease(st)
 		})
 		if !s.awaitStart(ctx) {
 			return nil
@@ -213,7 +213,7 @@ func (s *shim) bootOnce(ctx context.Context) (again bool, reason error) {
 	case s.currentStatus().Asleep:
 		s.afterFailedWake(exitReason(m, exit, consoleTail.String()))
 		return true, nil
-	case m.from != nil && !agentSeen && (!hung || !s.spec.VM.Fenced || m.hasResumed()): // a fenced VM may never have had a lease
+	case m.from != nil && !agentSeen && (!hung || !s.spec.VM.Leased || m.hasResumed()): // a leased VM may never have had a lease
 		why := exitReason(m, exit, consoleTail.String())
 		if hung {
 			why = fmt.Errorf("%s within %v", shimwire.EndedNoBoot, s.firstTimeout)
@@ -267,7 +267,7 @@ const (
 func (s *shim) awaitExit(ctx context.Context, m *qemuProcess) (asked, hung bool, exit error) {
 	left := s.totalTimeout - s.waited
 	timeout := min(left, s.firstTimeout+s.waited)
-	if s.spec.VM.Fenced {
+	if s.spec.VM.Leased {
 		timeout = left // it boots only once it has a lease
 	}
 	boot := time.NewTimer(timeout)

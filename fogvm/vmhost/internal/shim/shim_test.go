@@ -196,11 +196,11 @@ func TestOnlyAHungBootIsEnded(t *testing.T) {
 	}
 }
 
-// Each attempt gets more time, up to the total. A fenced VM, which may be paused, gets the total at
+// Each attempt gets more time, up to the total. A leased VM, which may be paused, gets the total at
 // once. A start from a template gets as long as a first boot.
 func TestAHungBootIsTriedAgain(t *testing.T) {
 	for _, c := range []struct {
-		fenced bool
+		leased bool
 		from   *templates.Template
 		want   []time.Duration // the total wait after each boot
 	}{
@@ -212,14 +212,14 @@ func TestAHungBootIsTriedAgain(t *testing.T) {
 			keeper: keeper.NewAnswerer(t.TempDir(), testLogger(t)), totalTimeout: 10 * time.Millisecond, firstTimeout: 2 * time.Millisecond, stop: make(chan bool, 1),
 			log: slog.New(slog.DiscardHandler), watchers: map[chan struct{}]struct{}{},
 		}
-		s.spec.StopTimeout, s.spec.VM.Fenced = time.Second, c.fenced
+		s.spec.StopTimeout, s.spec.VM.Leased = time.Second, c.leased
 		for _, want := range c.want {
 			cmd := exec.Command("sleep", "1000")
 			must(t, cmd.Start())
 			exited := make(chan error, 1)
 			go func() { exited <- cmd.Wait() }()
 			if _, hung, _ := s.awaitExit(t.Context(), &qemuProcess{signal: cmd.Process.Signal, exited: exited, from: c.from}); !hung || s.waited != want*time.Millisecond {
-				t.Errorf("fenced: %v; hung: %v after a total wait of %v, want hung after %v ms", c.fenced, hung, s.waited, int(want))
+				t.Errorf("leased: %v; hung: %v after a total wait of %v, want hung after %v ms", c.leased, hung, s.waited, int(want))
 			}
 		}
 	}

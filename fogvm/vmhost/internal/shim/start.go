@@ -131,7 +131,7 @@ func (s *shim) openLogs() (closeAll func(), err error) {
 // prepare sets the state that the definition asks for, and opens the log of the disks.
 func (s *shim) prepare() (err error) {
 	s.status, s.keys = keeperwire.FirstStatus(s.spec, os.Getpid()), s.spec.VM.Guest.SSHKeys
-	s.lease.on, s.lease.changed = s.spec.VM.Fenced, make(chan struct{}, 1)
+	s.lease.on, s.lease.changed = s.spec.VM.Leased, make(chan struct{}, 1)
 	s.limiter, s.refused = limits.NewLimiter(s.spec.Limits), make(chan string, 64)
 	s.egress.OnRefusal = func(what string) { wakeup.TryPut(s.refused, what) }
 	if err := errors.Join(s.setFence(s.spec.VM.Fence), s.setSleep(s.spec.VM.Sleep)); err != nil {

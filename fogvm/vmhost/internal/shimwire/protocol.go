@@ -131,7 +131,7 @@ const (
 	OpReboot    = "reboot"    // shuts the guest down and boots it again
 	OpAuthorize = "authorize" // replaces the owner's SSH keys in the guest
 	OpSecrets   = "secrets"   // replaces the guest's secrets
-	OpHold      = "hold"      // lets a fenced VM run until Until; EndLease pauses it
+	OpHold      = "hold"      // lets a leased VM run until Until; EndLease pauses it
 	OpCopy      = "copy"      // copies the volumes to the file Name beside them; a second reply has the result
 	OpFence     = "fence"     // replaces the fence
 	OpSleep     = "sleep"     // replaces the rule for sleep

@@ -30,7 +30,7 @@ func ShowStall(st vmspec.Status, stalled bool) vmspec.Status {
 	return st
 }
 
-// PausedReason is the Status.Reason of a fenced VM without a lease.
+// PausedReason is the Status.Reason of a leased VM without a lease.
 const PausedReason = "the VM is paused: no lease lets it run"
 
 // ErrSwitchedOff is the reason of a VM with MayPowerOff whose guest has shut down in order.

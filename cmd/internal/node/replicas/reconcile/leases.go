@@ -24,8 +24,8 @@ import (
 	"github.com/formthefog/formation/internal/wakeup"
 )
 
-// FencedVMs controls the VMs that run under leases. *vmhost.Manager implements it.
-type FencedVMs interface {
+// LeasedVMs controls the VMs that run under leases. *vmhost.Manager implements it.
+type LeasedVMs interface {
 	RunUntil(ctx context.Context, id string, until time.Duration) error
 	List() []vmspec.Status
 }
@@ -35,7 +35,7 @@ type LeasesConfig struct {
 	Self    stmt.Key
 	Streams Streams
 	View    func() *crdt.View
-	VMs     FencedVMs
+	VMs     LeasedVMs
 	Dir     string // stores the votes
 	// Ready reports whether the state is synchronised. Until then the node grants no lease, because
 	// it may not know the current voters.
@@ -49,7 +49,7 @@ type LeasesConfig struct {
 	// unknown.
 	Run uint64
 	// YieldedToTwin is closed when this node yields to a twin, another host with its key. No lease is
-	// requested or renewed after that, and fenced VMs pause. It may be nil.
+	// requested or renewed after that, and leased VMs pause. It may be nil.
 	YieldedToTwin <-chan struct{}
 	Times         lease.Times          // zero: lease.DefaultTimes
 	Boot          string               // the boot ID; "": the kernel's
@@ -192,7 +192,7 @@ func (l *Leases) Stats() LeaseStats {
 		}
 	}
 	for _, vm := range vms {
-		if vm.Fenced && vm.ShimPID != 0 && vm.HeldUntil <= now {
+		if vm.Leased && vm.ShimPID != 0 && vm.HeldUntil <= now {
 			s.Paused++
 		}
 	}
@@ -228,12 +228,12 @@ func (l *Leases) Run(ctx context.Context) error {
 	}
 }
 
-// keepPaused pauses fenced VMs repeatedly until ctx ends, because an extension may still be on its
+// keepPaused pauses leased VMs repeatedly until ctx ends, because an extension may still be on its
 // way to one.
 func (l *Leases) keepPaused(ctx context.Context, tick <-chan time.Time) {
 	for {
 		for _, s := range l.cfg.VMs.List() {
-			if l.cfg.Pause == nil || !s.Fenced || s.ShimPID == 0 || s.HeldUntil <= l.cfg.Now() {
+			if l.cfg.Pause == nil || !s.Leased || s.ShimPID == 0 || s.HeldUntil <= l.cfg.Now() {
 				continue
 			}
 			ctx, cancel := context.WithTimeout(ctx, extendTimeout)
@@ -271,7 +271,7 @@ func (l *Leases) stepLeases(ctx context.Context, asks *sync.WaitGroup) {
 	vms := map[string]leasing.VM{}
 	for _, s := range l.cfg.VMs.List() {
 		vms[s.ID] = leasing.VM{
-			IsLeased: s.Fenced, HeldUntil: s.HeldUntil, Stopped: s.Phase == vmspec.Stopped,
+			IsLeased: s.Leased, HeldUntil: s.HeldUntil, Stopped: s.Phase == vmspec.Stopped,
 			Lost: s.Phase == vmspec.Failed && s.ShimPID == 0,
 		}
 	}

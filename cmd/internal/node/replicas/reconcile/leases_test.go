@@ -65,7 +65,7 @@ func newContract(t *testing.T, contract string, replicas int) *contractRig {
 func (f *contractRig) runs(m *machine) (ready, executes bool) {
 	for _, s := range m.vms.List() {
 		if s.ID == f.id+"-0" && s.ShimPID != 0 {
-			return s.Ready, !s.Fenced || boottime.Now() < s.HeldUntil
+			return s.Ready, !s.Leased || boottime.Now() < s.HeldUntil
 		}
 	}
 	return false, false
@@ -91,7 +91,7 @@ func (f *contractRig) watch() {
 				}
 			}
 			if n > 1 {
-				f.t.Error("two VMs of a fenced instance ran at the same time")
+				f.t.Error("two VMs of a leased instance ran at the same time")
 				return
 			}
 		}
@@ -171,7 +171,7 @@ func TestFence(t *testing.T) {
 
 // The host of a leased replica is cut off, and another node starts the replica with an empty disk.
 // The host returns before that replica is ready, and resumes its own.
-func TestFencedReplicaGoesBackToItsData(t *testing.T) {
+func TestLeasedReplicaGoesBackToItsData(t *testing.T) {
 	f := newFence(t)
 	host := f.serves("the replica runs", nil)
 	was := host.vms.List()[0]

@@ -70,11 +70,11 @@ func (v *heldVM) Pause(context.Context, string) error {
 func (v *heldVM) List() []vmspec.Status {
 	v.mu.Lock()
 	defer v.mu.Unlock()
-	return []vmspec.Status{{ID: "web-0", Fenced: true, ShimPID: 1, HeldUntil: v.until}}
+	return []vmspec.Status{{ID: "web-0", Leased: true, ShimPID: 1, HeldUntil: v.until}}
 }
 
-// A node that yields to a twin pauses its fenced VMs without waiting for their leases to end.
-func TestFencedVMsPauseWhenTheNodeGivesWay(t *testing.T) {
+// A node that yields to a twin pauses its leased VMs without waiting for their leases to end.
+func TestLeasedVMsPauseWhenTheNodeGivesWay(t *testing.T) {
 	vm, yieldedToTwin := &heldVM{until: boottime.Now() + time.Hour}, make(chan struct{})
 	view := crdt.NewState(network, stmt.Key{}, crdt.NewModel()).View()
 	l, err := NewLeases(LeasesConfig{

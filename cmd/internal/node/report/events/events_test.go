@@ -147,7 +147,7 @@ func TestChangesOfThisNodeAreRecorded(t *testing.T) {
 	}
 }
 
-// After a partition the history shows how long a fenced VM was paused.
+// After a partition the history shows how long a leased VM was paused.
 func TestRegainedLeaseIsRecorded(t *testing.T) {
 	c, recorded := newTestRecorder(t, t.TempDir())
 	held := func(is bool) observation {
