@@ -26,7 +26,7 @@ func (s *situation) rootFencesOwner() {
 			}
 			return nil
 		})
-		s.writeAndCheckRows(s.hplain())
+		s.writeAndCheckRows(s.holder())
 	}
 	limit := fence.Fence{Egress: "a.test", Isolated: true}
 	s.shipAndAwaitStandbys(2)

@@ -97,7 +97,7 @@ func TestDataFlowsWithoutProperEchoes(t *testing.T) {
 		serve func(net.Conn)
 		wait  time.Duration
 	}{
-		"no echoes":       {nil, 0},
+		"no protocol":     {nil, 0},
 		"no echoes":       {func(c net.Conn) { io.Copy(io.Discard, c) }, longestWait},
 		"too many echoes": {func(c net.Conn) { c.Write(make([]byte, 1000)) }, 0},
 	} {

@@ -156,8 +156,7 @@ func TestReplicaID(t *testing.T) {
 	}
 }
 
-// A sticky site tags each replica without revealing its host. Nodes of the version before sticky
-// ports read the same spec and serve the same ports.
+// A sticky site tags each replica without revealing its host. The sticky entry in its spec counts as no port.
 func TestStickySite(t *testing.T) {
 	w := &world{}
 	port := reach.Port{Number: 80, Proto: "tcp", Public: true}
