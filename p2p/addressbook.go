@@ -13,7 +13,7 @@ import (
 )
 
 const (
-	// wantPeers is the target number of connected peers. A swarm up to that size is a full mesh.
+	// wantPeers is the target number of connected peers. A swarm up to that size is fully connected.
 	wantPeers = 16
 	// maxBook limits the remembered peers, and maxAddrs the addresses of each.
 	maxBook  = 256

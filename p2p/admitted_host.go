@@ -217,7 +217,7 @@ func (s *lazyStream) CloseWrite() error {
 
 // gatedResources refuses inbound streams of peers that are not admitted, below every protocol
 // handler. This second check is needed because libp2p registers its own services (relay, hole
-// punching, reachability) on the unguarded host.
+// punching, reachability) on the host without admission.
 type gatedResources struct {
 	network.ResourceManager
 	gate    *gate

@@ -38,7 +38,7 @@ func TestBlocksAreFoundAndExchanged(t *testing.T) {
 	boot := func(c *Config) { c.Bootstrap, c.Blocks = []string{tcpAddr(t, a)}, newBlocks() }
 	hub, _ := start(t, boot)
 	far, _ := start(t, func(c *Config) { boot(c); c.Bootstrap = append(c.Bootstrap, tcpAddr(t, hub)) })
-	eventually(t, "full mesh", func() bool { return len(a.Peers()) == 2 && len(hub.Peers()) == 2 && len(far.Peers()) == 2 })
+	eventually(t, "all pairs connected", func() bool { return len(a.Peers()) == 2 && len(hub.Peers()) == 2 && len(far.Peers()) == 2 })
 	eventually(t, "the DHT knows the holder", func() bool {
 		if err := a.Provide(ctxT(t), b.Cid()); err != nil {
 			return false // its routing table is still empty

@@ -25,7 +25,7 @@ type gate struct {
 	peers map[peer.ID]*gatePeer
 }
 
-// gatePeer exists while it has connections, holders or refs. gate.mu guards all fields but admit.
+// gatePeer exists while it has connections, holders or refs. gate.mu protects all fields but admit.
 type gatePeer struct {
 	admit   sync.Mutex            // serialises Admission.Admit and Gone
 	conns   map[string]*connState // by connection ID
@@ -35,7 +35,7 @@ type gatePeer struct {
 	last    error         // why the latest connection failed
 }
 
-// connState is the admission state of one connection. gate.mu guards its fields.
+// connState is the admission state of one connection. gate.mu protects its fields.
 type connState struct {
 	conn      network.Conn
 	helloSeen bool  // the one allowed hello was received

@@ -89,10 +89,10 @@ func messageID(m *pb.Message) string {
 }
 
 // scoreParams is deliberately lenient. A swarm of three needs every peer, and the usual scores for
-// public networks (delivery rates, one IP per peer, time in mesh) punish quiet peers and peers on
+// public networks (delivery rates, one IP per peer, time in the gossip mesh) punish quiet peers and peers on
 // one LAN. Only two things lower a score: messages that the validators reject (see reputation), and
 // violations of the router's rules. Among the other peers, near ones score up to one point more.
-// The library then keeps some near peers when it prunes its mesh, and grafts some when it has too
+// The library then keeps some near peers when it prunes its gossip mesh, and grafts some when it has too
 // few. docs/explanation/scale.md has the reasons.
 func scoreParams(r *reputation, n *rttTable) (*pubsub.PeerScoreParams, *pubsub.PeerScoreThresholds) {
 	return &pubsub.PeerScoreParams{

@@ -49,7 +49,7 @@ func (e *topicListener) times(msg string) int {
 }
 
 // publishUntilHeard publishes new messages until all listeners receive one. Gossip is best effort,
-// and a mesh needs a heartbeat to form.
+// and a gossip mesh needs a heartbeat to form.
 func publishUntilHeard(t *testing.T, n *Node, topic, prefix string, ears ...*topicListener) {
 	t.Helper()
 	i := 0

@@ -47,8 +47,8 @@ type Node struct {
 	streamsRefused atomic.Uint64
 	refusals       lastFailures[*RefusedError] // of this node, by its peers
 	loggedMu       sync.Mutex
-	loggedAt       map[peer.ID]time.Time // when each peer was last logged; guarded by loggedMu
-	inner          host.Host             // unguarded; only for libp2p itself and the hello
+	loggedAt       map[peer.ID]time.Time // when each peer was last logged; protected by loggedMu
+	inner          host.Host             // without admission; only for libp2p itself and the hello
 	host           *admittedHost         // used for everything else
 	bytes          *metrics.BandwidthCounter
 	dht            *dht.IpfsDHT

@@ -249,7 +249,7 @@ func TestThreeNodesMeetThroughOne(t *testing.T) {
 	want := map[*Node][]peer.ID{a: {b.ID(), c.ID()}, b: {a.ID(), c.ID()}, c: {a.ID(), b.ID()}}
 	for n, peers := range want {
 		slices.Sort(peers)
-		eventually(t, "full mesh", func() bool { return slices.Equal(n.Peers(), peers) })
+		eventually(t, "all pairs connected", func() bool { return slices.Equal(n.Peers(), peers) })
 	}
 	for _, info := range b.PeerInfo() {
 		if info.Client || !info.Direct || info.Since.IsZero() || len(info.Addrs) == 0 || info.Transport != "tcp" {

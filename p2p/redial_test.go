@@ -88,12 +88,12 @@ func TestPartitionHeals(t *testing.T) {
 	a := startBehindFirewall(t, fw)
 	b, c := startBehindFirewall(t, fw, tcpAddr(t, a)), startBehindFirewall(t, fw, tcpAddr(t, a))
 	all := []*Node{a, b, c}
-	mesh := func(size int) func() bool {
+	connected := func(size int) func() bool {
 		return func() bool {
 			return !slices.ContainsFunc(all, func(n *Node) bool { return len(n.Peers()) != size })
 		}
 	}
-	eventually(t, "full mesh", mesh(2))
+	eventually(t, "all pairs connected", connected(2))
 	var ears []*topicListener
 	for _, n := range all {
 		ears = append(ears, listenTo(t, n, "p/1", nil))
@@ -115,7 +115,7 @@ func TestPartitionHeals(t *testing.T) {
 
 	healed := time.Now()
 	fw.heal()
-	eventually(t, "full mesh again", mesh(2))
+	eventually(t, "all pairs connected again", connected(2))
 	if took := time.Since(healed); took > 5*time.Second { // backoffMax is 0.3 s here
 		t.Errorf("reconnecting after the partition took %v, want at most 5 s", took)
 	}
@@ -174,7 +174,7 @@ func TestOnlyGivenAddressesAreDialled(t *testing.T) {
 	edit := func(c *Config) { rec(c); c.Bootstrap = []string{tcpAddr(t, a)} }
 	b, _ := start(t, edit)
 	c, _ := start(t, edit)
-	eventually(t, "full mesh", func() bool { return len(a.Peers()) == 2 && len(b.Peers()) == 2 && len(c.Peers()) == 2 })
+	eventually(t, "all pairs connected", func() bool { return len(a.Peers()) == 2 && len(b.Peers()) == 2 && len(c.Peers()) == 2 })
 	var ours []string
 	for _, n := range []*Node{a, b, c} {
 		for _, addr := range n.Addrs() {

@@ -27,7 +27,7 @@ const (
 func Nearness(rtt time.Duration) float64 { return max(0, 1-float64(rtt)/float64(farRTT)) }
 
 // rttTable stores the round-trip times of connected peers. Gossip prefers near peers for part of
-// its mesh, and the library adds others. A message therefore crosses a region quickly, and an ocean
+// its gossip mesh, and the library adds others. A message therefore crosses a region quickly, and an ocean
 // on several paths.
 type rttTable struct {
 	mu    sync.Mutex

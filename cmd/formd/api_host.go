@@ -26,7 +26,7 @@ func (d *formd) listEmulationWarnings() []string {
 	switch {
 	case warning == "" || d.cfg.Witness:
 		return nil
-	case accel == "tcg" && (d.terms.Policy.Any || d.terms.Policy.Public):
+	case accel == "tcg" && (d.terms.Accept.Any || d.terms.Accept.Public):
 		return []string{warning, "this node runs the apps of strangers, and QEMU promises no isolation without KVM; keep nothing else on this machine, or narrow --accept"}
 	}
 	return []string{warning}
@@ -47,7 +47,7 @@ func (h *hostInfo) Self(api.Caller) api.Self {
 			Name: h.id.Name, ID: h.id.Network().String(), Short: h.id.Network().Short(), Root: h.id.Root, Open: h.id.IsOpenNetwork(),
 			Public: h.state.View().Public(), AnyOwner: h.state.View().AnyOwner(), Prefix4: h.id.Full().Prefix4.String(), Zone: h.id.Full().Zone,
 		},
-		HasRoot: h.id.RootKey != nil, Accept: h.terms.Policy.String(), API: h.cfg.API, Web: h.webAddress,
+		HasRoot: h.id.RootKey != nil, Accept: h.terms.Accept.String(), API: h.cfg.API, Web: h.webAddress,
 		Metrics: h.metricsAddress, Gateway: h.gateway, DataDir: h.cfg.Data, Uptime: time.Since(h.started).Seconds(), Warnings: h.listWarnings(),
 		Alone: h.doctor.DescribeAlone(),
 	}

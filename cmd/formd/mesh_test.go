@@ -18,7 +18,7 @@ import (
 	"github.com/formthefog/formation/wg/carrier"
 )
 
-// meshed is a client with a carrier, like the mesh agent of form.
+// meshed is a client with a carrier, like the background process of form.
 type meshed struct {
 	*client
 	socket  *carrier.Socket

@@ -174,7 +174,7 @@ func (d *formd) open() error {
 		{"data directory", d.openData},
 		{"store", d.openStore},
 		{"state", d.openState},
-		{"store", d.openGuard},
+		{"store", d.openPackAccess},
 		{"network", d.openNetwork},
 		{"VMs", d.openVMs},
 		{"reconciler", d.openReconciler},
@@ -287,7 +287,7 @@ func (d *formd) openState() (err error) {
 	d.recorder.FollowProtected(d.state.View())
 	d.membership = membership.New(membership.Config{Identity: d.id, State: d.state, IsAlive: d.isAlive, Logger: d.log})
 	if d.id.RootKey != nil {
-		if err := d.state.SetAnyOwner(context.Background(), d.terms.Policy.Any && !d.state.View().Public()); err != nil {
+		if err := d.state.SetAnyOwner(context.Background(), d.terms.Accept.Any && !d.state.View().Public()); err != nil {
 			return fmt.Errorf("admit owners: %w", err)
 		}
 	}
@@ -346,7 +346,7 @@ func (d *formd) openVMs() error {
 	if c.Egress, err = config.ParseNetworks(d.cfg.AllowEgress); err != nil {
 		return usageProblem(err)
 	}
-	if c.Strangers, err = d.openStrangerPolicy(); err != nil {
+	if c.Strangers, err = d.openStrangerRules(); err != nil {
 		return err
 	}
 	if c.Driver == vmhost.DriverQEMU {

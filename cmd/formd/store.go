@@ -57,8 +57,8 @@ func askerOf(c api.Caller) packaccess.Asker {
 	return asker
 }
 
-// openGuard needs the store and the state.
-func (d *formd) openGuard() (err error) {
+// openPackAccess needs the store and the state.
+func (d *formd) openPackAccess() (err error) {
 	d.packAccess, err = packaccess.Open(packaccess.Config{
 		Path: d.dataPath("private-packs.json"), Store: d.store, View: d.state.View, RemovedDevice: d.state.RemovedDevice,
 		World: func(v *crdt.View) plan.World { return d.rec.WorldOf(v) },

@@ -88,8 +88,8 @@ func bridgeProblem(err error) error {
 	return err
 }
 
-// openStrangerPolicy opens the log of flows, and returns the rules for the guests of strangers.
-func (d *formd) openStrangerPolicy() (*vmhost.StrangerPolicy, error) {
+// openStrangerRules opens the log of flows, and returns the rules for the guests of strangers.
+func (d *formd) openStrangerRules() (*vmhost.StrangerRules, error) {
 	closed, err := config.ParseClosedPorts(d.cfg.StrangerClosedPorts)
 	if err != nil {
 		return nil, usageProblem(err)
@@ -105,7 +105,7 @@ func (d *formd) openStrangerPolicy() (*vmhost.StrangerPolicy, error) {
 	for _, port := range closed {
 		d.strangerLimits.ClosedPorts = append(d.strangerLimits.ClosedPorts, int(port))
 	}
-	return &vmhost.StrangerPolicy{Limits: vmhost.Limits{Rates: rates, ClosedPorts: closed}, Flows: d.flows, IsStranger: func(owner string) bool {
+	return &vmhost.StrangerRules{Limits: vmhost.Limits{Rates: rates, ClosedPorts: closed}, Flows: d.flows, IsStranger: func(owner string) bool {
 		k, err := stmt.ParseKey(owner)
 		return err != nil || !d.terms.IsOperator(k)
 	}}, nil

@@ -47,7 +47,7 @@ const (
 	moveRetry      = 200 * time.Millisecond
 )
 
-// departure is one try to move a VM away. Service.mu guards it.
+// departure is one try to move a VM away. Service.mu protects it.
 type departure struct {
 	Move
 	to       stmt.Key

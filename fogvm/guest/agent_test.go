@@ -80,7 +80,7 @@ func TestComputeStatus(t *testing.T) {
 
 func TestDecideRestart(t *testing.T) {
 	for _, c := range []struct {
-		policy         string
+		restartRule    string
 		code, failures int
 		again          bool
 		delay          time.Duration
@@ -90,9 +90,9 @@ func TestDecideRestart(t *testing.T) {
 		{guestwire.RestartAlways, 0, 1, true, time.Second}, {"", 3, 3, true, 4 * time.Second},
 		{guestwire.RestartAlways, 1, 1000, true, maxBackoff},
 	} {
-		again, delay := decideRestart(c.policy, c.code, c.failures)
+		again, delay := decideRestart(c.restartRule, c.code, c.failures)
 		if again != c.again || delay != c.delay {
-			t.Errorf("decideRestart(%q, %d, %d) = %v, %s", c.policy, c.code, c.failures, again, delay)
+			t.Errorf("decideRestart(%q, %d, %d) = %v, %s", c.restartRule, c.code, c.failures, again, delay)
 		}
 	}
 }

@@ -18,7 +18,7 @@ import (
 // Each status has the code of its cause. Its text must imply the same code, because a claim
 // omits a code that its text implies.
 func TestEndsOfTheAppHaveCodes(t *testing.T) {
-	app := supervisor{policy: guestwire.RestartAlways, explain: (&diagnoser{}).explainExit}
+	app := supervisor{restartRule: guestwire.RestartAlways, explain: (&diagnoser{}).explainExit}
 	cmd := process.Command{Argv: []string{"/bin/true"}, Dir: "/"}
 	for _, c := range []struct {
 		end  runResult

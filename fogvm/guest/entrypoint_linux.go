@@ -124,7 +124,7 @@ func (a *agent) startApp(cfg guestwire.Config, env login.Environment) error {
 	app := &supervisor{
 		mask:       a.secrets.MaskSecrets,
 		stopSignal: syscall.Signal(stopSignal),
-		procs:      a.procs, cmd: cmd, env: variables, policy: cfg.Restart,
+		procs:      a.procs, cmd: cmd, env: variables, restartRule: cfg.Restart,
 		report: a.onAppEvent, explain: diag.explainExit, unit: unit,
 		overdue: func() { a.updateCondition(func(c *condition) { c.overdue = true }) },
 	}

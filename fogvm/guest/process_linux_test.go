@@ -60,14 +60,14 @@ func startReaper(t *testing.T) *process.Reaper {
 	return procs
 }
 
-// supervise runs argv under a policy to its end, or until stop returns true for
+// supervise runs argv under a restart rule to its end, or until stop returns true for
 // an event and the output so far.
-func supervise(t *testing.T, policy string, argv []string, stop func(last appEvent, output string) bool) (events []appEvent, output string) {
+func supervise(t *testing.T, restartRule string, argv []string, stop func(last appEvent, output string) bool) (events []appEvent, output string) {
 	t.Helper()
-	return superviseIn(t, nil, policy, argv, stop)
+	return superviseIn(t, nil, restartRule, argv, stop)
 }
 
-func superviseIn(t *testing.T, in *process.Cgroup, policy string, argv []string, stop func(last appEvent, output string) bool, with ...func(*supervisor)) (events []appEvent, output string) {
+func superviseIn(t *testing.T, in *process.Cgroup, restartRule string, argv []string, stop func(last appEvent, output string) bool, with ...func(*supervisor)) (events []appEvent, output string) {
 	t.Helper()
 	ctx, cancel := context.WithTimeout(t.Context(), 20*time.Second)
 	defer cancel()
@@ -76,7 +76,7 @@ func superviseIn(t *testing.T, in *process.Cgroup, policy string, argv []string,
 	defer end()
 	var out lockedBuffer
 	var mu sync.Mutex
-	e := &supervisor{procs: procs, policy: policy, env: func() []string { return []string{"PATH=" + login.DefaultPath} }, out: &out,
+	e := &supervisor{procs: procs, restartRule: restartRule, env: func() []string { return []string{"PATH=" + login.DefaultPath} }, out: &out,
 		cmd: process.Command{Argv: argv, Dir: "/", As: currentAccount(), Group: in},
 		report: func(ev appEvent) {
 			mu.Lock()

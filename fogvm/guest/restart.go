@@ -15,8 +15,8 @@ const (
 
 // decideRestart returns whether to restart after an exit, and the delay. failures counts the
 // consecutive runs that were shorter than steadyRun, including this one.
-func decideRestart(policy string, code int, failures int) (again bool, delay time.Duration) {
-	switch policy {
+func decideRestart(rule string, code int, failures int) (again bool, delay time.Duration) {
+	switch rule {
 	case guestwire.RestartNever:
 		return false, 0
 	case guestwire.RestartOnFailure:

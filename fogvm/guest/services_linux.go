@@ -49,7 +49,7 @@ type serviceGroup struct {
 	bootEnds time.Time
 }
 
-// member is a service while the VM runs. serviceGroup.mu guards serviceState and the last four fields.
+// member is a service while the VM runs. serviceGroup.mu protects serviceState and the last four fields.
 type member struct {
 	serviceState
 	log        *applog.LinePrefixer
@@ -225,7 +225,7 @@ func (g *serviceGroup) startProgram(ctx context.Context, m *member, conn *guestw
 }
 
 // supervise keeps an agent running for a service until ctx ends. That agent applies the restart
-// policy, and ends only if it is asked to or killed.
+// rule, and ends only if it is asked to or killed.
 func (g *serviceGroup) supervise(ctx context.Context, m *member) {
 	defer close(m.ended)
 	defer panics.Contain(panics.Guest, nil)

@@ -265,7 +265,7 @@ func (n *serviceNetwork) passGate(client *net.TCPConn) {
 	service, port, err := readGateRequest(client)
 	late.Stop()
 	at, known := n.addresses[service]
-	if err != nil || !known || guestwire.IsSSHPort(int(port)) && port != 22 { // nodes guard those ports
+	if err != nil || !known || guestwire.IsSSHPort(int(port)) && port != 22 { // nodes restrict those ports
 		return
 	}
 	server, err := net.DialTCP("tcp", nil, net.TCPAddrFromAddrPort(netip.AddrPortFrom(at, port)))

@@ -55,7 +55,7 @@ func (a *agent) startSSH(cfg guestwire.Config, env login.Environment) error {
 	}
 	root := login.Account{Name: "root", Home: "/root", Shell: "/bin/sh"}
 	daemon := &supervisor{
-		procs: a.procs, policy: guestwire.RestartAlways, out: log,
+		procs: a.procs, restartRule: guestwire.RestartAlways, out: log,
 		cmd: process.Command{Argv: []string{sshd, "-D", "-e"}, Env: []string{"PATH=" + login.DefaultPath}, Dir: "/", As: root},
 		report: func(e appEvent) {
 			if !e.running {

@@ -19,18 +19,18 @@ import (
 	"github.com/formthefog/formation/internal/wakeup"
 )
 
-// supervisor keeps a program running according to its restart policy.
+// supervisor keeps a program running according to its restart rule.
 type supervisor struct {
 	mask func(output string) string // hides secrets in a reason; may be nil
 
-	procs      *process.Reaper
-	cmd        process.Command
-	env        func() []string // returns the environment of the next start; nil: use cmd.env
-	policy     string
-	out        io.Writer    // entrypoint output, both streams; writes never fail
-	pid        atomic.Int64 // of the latest run
-	report     func(appEvent)
-	stopSignal syscall.Signal // 0 means SIGTERM
+	procs       *process.Reaper
+	cmd         process.Command
+	env         func() []string // returns the environment of the next start; nil: use cmd.env
+	restartRule string
+	out         io.Writer    // entrypoint output, both streams; writes never fail
+	pid         atomic.Int64 // of the latest run
+	report      func(appEvent)
+	stopSignal  syscall.Signal // 0 means SIGTERM
 	// explain returns why a run ended, or "" if that is unknown. It may be nil.
 	explain func(runResult) (codes.Code, string)
 	// overdue is called when a program is killed because it did not stop in time. It may be nil.
@@ -86,7 +86,7 @@ func (e *supervisor) run(ctx context.Context, grace func() time.Duration) {
 			failed = time.Now()
 		}
 		failures++
-		again, delay := decideRestart(e.policy, end.code, failures)
+		again, delay := decideRestart(e.restartRule, end.code, failures)
 		why, text := e.exitReason(end)
 		if !again {
 			e.report(appEvent{restarts: restarts, done: end.code == 0, failed: end.code != 0, why: why, reason: text})
@@ -124,7 +124,7 @@ func (e *supervisor) exitReason(end runResult) (codes.Why, string) {
 		text = fmt.Sprintf("%s (the background process exited with code %d)", diagnose.DescribeDaemonized(end.cmd.Argv), end.code)
 	case end.code > 128 && end.code <= 128+64: // Linux has 64 signals
 		why.Code, text = codes.Killed, fmt.Sprintf("entrypoint was killed by signal %d", end.code-128)
-	case end.code == 0 && e.policy != guestwire.RestartOnFailure && e.policy != guestwire.RestartNever:
+	case end.code == 0 && e.restartRule != guestwire.RestartOnFailure && e.restartRule != guestwire.RestartNever:
 		text += "; if it is meant to exit, use RESTART on-failure"
 	}
 	if end.code == 0 {

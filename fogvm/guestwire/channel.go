@@ -78,7 +78,7 @@ type Channel struct {
 
 	reading, writing sync.Mutex // held while a session uses conn
 	finder           atomic.Pointer[markFinder]
-	marked           bool // the mark was read but not answered yet; guarded by reading
+	marked           bool // the mark was read but not answered yet; protected by reading
 }
 
 // NewChannel returns a Channel for a connection that no agent has used yet.

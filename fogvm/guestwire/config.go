@@ -162,7 +162,7 @@ const (
 	PhaseStarting  Phase = "starting"  // configured, entrypoint not ready yet
 	PhaseReady     Phase = "ready"     // ready, or a finished job that succeeded
 	PhaseUnhealthy Phase = "unhealthy" // failing, but the agent keeps trying
-	PhaseFailed    Phase = "failed"    // failed, and the restart policy forbids a retry
+	PhaseFailed    Phase = "failed"    // failed, and the restart rule forbids a retry
 	PhaseStopping  Phase = "stopping"
 )
 

@@ -9,9 +9,9 @@ freeze() { for g in $groups; do echo "$1" >$g/cgroup.freeze; done; }
 list=$(mktemp /run/formation/changes.XXXXXX) || exit 1
 trap 'freeze 0; rm -f "$list"' EXIT
 trap 'exit 1' HUP INT TERM PIPE
-# The guard thaws the programs after that time, even if this shell dies.
+# The timer thaws the programs after that time, even if this shell dies.
 setsid sh -c 'sleep "$1"; shift; for g; do echo 0 >$g/cgroup.freeze; done' sh "${1:-0}" $groups </dev/null >/dev/null 2>&1 &
-guard=$!
+timer=$!
 freeze 1
 for g in $groups; do
 	tries=0
@@ -20,10 +20,10 @@ for g in $groups; do
 		sleep 0.1
 	done
 done
-# thaw resumes the programs. It exits with 75 if the guard has already resumed them.
+# thaw resumes the programs. It exits with 75 if the timer has already resumed them.
 thaw() {
-	[ -z "$groups" ] || kill -0 $guard 2>/dev/null || exit 75
+	[ -z "$groups" ] || kill -0 $timer 2>/dev/null || exit 75
 	freeze 0
 	groups=
-	kill $guard 2>/dev/null || true
+	kill $timer 2>/dev/null || true
 }

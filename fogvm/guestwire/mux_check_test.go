@@ -30,7 +30,7 @@ func (readOnly) Close() error              { return nil }
 
 // However the stream is split, an agent's frames pass unchanged, even data that looks like a
 // forbidden frame. The first forbidden frame ends the stream.
-func TestMuxGuard(t *testing.T) {
+func TestMuxCheck(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		var stream []byte
 		for range rapid.IntRange(0, 8).Draw(t, "frames") {
@@ -57,7 +57,7 @@ func TestMuxGuard(t *testing.T) {
 			t.Fatalf("error %v", err)
 		}
 		if !bytes.HasPrefix(stream, got) || len(got) > honest+muxHeader-1 || hostile == nil && len(got) != honest {
-			t.Fatalf("the guard passed %d bytes, want the %d bytes of valid frames unchanged", len(got), honest)
+			t.Fatalf("the check passed %d bytes, want the %d bytes of valid frames unchanged", len(got), honest)
 		}
 	})
 }
@@ -119,8 +119,8 @@ func TestFloodEndsTheChannel(t *testing.T) {
 	}
 }
 
-// The guard accepts all frames of a normal yamux session.
-func TestGuardedSession(t *testing.T) {
+// The check accepts all frames of a normal yamux session.
+func TestCheckedSession(t *testing.T) {
 	host, guest := net.Pipe()
 	server, err := yamux.Server(guest, MuxConfig())
 	check(t, err)

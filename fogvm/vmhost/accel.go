@@ -14,7 +14,7 @@ import (
 type accelChoice struct {
 	try func() error
 
-	trying  sync.Mutex // guards retryAt. Launches wait for a test, and readers do not
+	trying  sync.Mutex // protects retryAt. Launches wait for a test, and readers do not
 	retryAt time.Time
 
 	mu            sync.Mutex

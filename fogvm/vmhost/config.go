@@ -78,7 +78,7 @@ type Config struct {
 	Bridge *Bridge
 	// Strangers, if not nil, limits the guests of some owners, also those that run already. The fake
 	// driver ignores it.
-	Strangers *StrangerPolicy
+	Strangers *StrangerRules
 	// CheckpointEvery is the interval of automatic checkpoints of a VM's volumes. 0 disables them,
 	// including those before a release.
 	CheckpointEvery time.Duration

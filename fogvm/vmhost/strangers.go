@@ -14,15 +14,15 @@ import (
 )
 
 type (
-	// StrangerPolicy limits the guests of strangers, and logs their outgoing flows.
-	StrangerPolicy = limits.Policy
+	// StrangerRules limit the guests of strangers, and log their outgoing flows.
+	StrangerRules = limits.Rules
 	// Limits are the speeds and the closed ports of guests.
 	Limits = limits.Limits
 	// Rates are the amounts per second in Limits.
 	Rates = limits.Rates
 )
 
-// newSharer returns nil without a policy.
+// newSharer returns nil without Config.Strangers.
 func newSharer(cfg Config) *limits.Sharer {
 	if cfg.Strangers == nil {
 		return nil

@@ -21,7 +21,7 @@ var generous = Limits{SendSpeed: 50 << 20, DiskSpeed: 200 << 20, DiskOperations:
 func (r rig) limited(t testing.TB, l Limits) rig {
 	flows, err := flowlog.Open(t.TempDir(), testLogger(t))
 	must(t, err)
-	r.cfg.Strangers = &StrangerPolicy{Limits: l, IsStranger: func(string) bool { return true }, Flows: flows}
+	r.cfg.Strangers = &StrangerRules{Limits: l, IsStranger: func(string) bool { return true }, Flows: flows}
 	return r
 }
 

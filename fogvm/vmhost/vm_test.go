@@ -343,9 +343,9 @@ func TestFailureReasonsOfRealGuests(t *testing.T) {
 		change(&vm)
 		return vm
 	}
-	runs := func(policy string, port int, argv ...string) func(*vmspec.VM) {
+	runs := func(restartRule string, port int, argv ...string) func(*vmspec.VM) {
 		return func(v *vmspec.VM) {
-			v.Guest.Restart, v.Guest.Entrypoint = policy, argv
+			v.Guest.Restart, v.Guest.Entrypoint = restartRule, argv
 			if port != 0 {
 				v.Guest.Expose = []guestwire.Port{{Port: port}}
 			}

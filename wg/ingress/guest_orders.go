@@ -26,7 +26,7 @@ type guestInfo struct {
 	chain sitelink.Chain // for its key; nil: it shows a self-signed certificate
 }
 
-// guestOrders is the state of one name's orders. Ingress.mu guards it.
+// guestOrders is the state of one name's orders. Ingress.mu protects it.
 type guestOrders struct {
 	isBusy   bool     // a goroutine is certifying the replicas
 	asker    *backend // has the order under way

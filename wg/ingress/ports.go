@@ -88,11 +88,11 @@ func (g *Ingress) openPort(base context.Context, p Port, serving *sync.WaitGroup
 	if err != nil {
 		return nil, err
 	}
-	guarded := g.limiter.limitListener(l, kindTCP, g.stats)
+	limited := g.limiter.limitListener(l, kindTCP, g.stats)
 	o.close = func() { _ = l.Close() }
 	serving.Go(func() {
 		defer close(o.ended)
-		acceptAll(base, guarded, serving, func(c net.Conn) { g.serveConn(base, c, p) })
+		acceptAll(base, limited, serving, func(c net.Conn) { g.serveConn(base, c, p) })
 	})
 	return o, nil
 }

@@ -41,7 +41,7 @@ func contains(list [][]byte, b []byte) bool {
 // chainChecks decide whether the issuers of the chip's certificate are trusted.
 var chainChecks = []check{
 	{"simulated", func(v *verification) error {
-		return require(!isMarked(v.vcek) || v.policy.Simulated,
+		return require(!isMarked(v.vcek) || v.conditions.Simulated,
 			"the evidence is of a simulated processor, which protects nothing, and only real hardware is allowed")
 	}},
 	{"readable family", func(v *verification) error {
@@ -58,15 +58,15 @@ var chainChecks = []check{
 		builtIn := v.amd[v.family]
 		return require(!v.needsAMD() || builtIn != nil && builtIn.ProductCerts.Ark.Equal(v.issuers.Ark), "the root certificate is not AMD's")
 	}},
-	{"policy's root", func(v *verification) error {
-		return require(isMarked(v.vcek) || len(v.policy.Roots) == 0 || contains(v.policy.Roots, v.issuers.Ark.Raw),
-			"the root certificate is not one of the policy's")
+	{"accepted root", func(v *verification) error {
+		return require(isMarked(v.vcek) || len(v.conditions.Roots) == 0 || contains(v.conditions.Roots, v.issuers.Ark.Raw),
+			"the root certificate is not among the accepted ones")
 	}},
 	{"known signing key", func(v *verification) error {
 		// The host chooses the chain, and could otherwise bring a signing key that AMD has withdrawn.
 		builtIn := v.amd[v.family]
 		return require(!v.needsAMD() || len(v.lists) > 0 || builtIn != nil && builtIn.ProductCerts.Ask.Equal(v.issuers.Ask),
-			"AMD's signing key (ASK) is not the known one, and the policy has no revocation list to judge it by")
+			"AMD's signing key (ASK) is not the known one, and there is no revocation list to judge it by")
 	}},
 	{"list's signature", func(v *verification) error {
 		for _, list := range v.lists {
@@ -87,7 +87,7 @@ var chainChecks = []check{
 		return nil
 	}},
 	{"list's age", func(v *verification) error {
-		at := time.Unix(v.policy.Time, 0).UTC()
+		at := time.Unix(v.conditions.Time, 0).UTC()
 		current := func(list *x509.RevocationList) bool { return !at.After(list.NextUpdate) }
 		return require(len(v.lists) == 0 || slices.ContainsFunc(v.lists, current),
 			"the revocation list was already out of date on %s", at.Format(time.DateOnly))
@@ -95,7 +95,7 @@ var chainChecks = []check{
 }
 
 // needsAMD reports whether the chain must end in AMD's root.
-func (v *verification) needsAMD() bool { return !isMarked(v.vcek) && len(v.policy.Roots) == 0 }
+func (v *verification) needsAMD() bool { return !isMarked(v.vcek) && len(v.conditions.Roots) == 0 }
 
 // reportChecks decide whether the certificate's chip has made exactly this report.
 var reportChecks = []check{
@@ -124,14 +124,14 @@ var reportChecks = []check{
 	}},
 }
 
-// policyChecks decide whether a genuine report is good enough.
-var policyChecks = []check{
+// conditionChecks decide whether a genuine report is good enough.
+var conditionChecks = []check{
 	{"listed family", func(v *verification) error {
-		_, listed := v.policy.Firmware[v.family]
+		_, listed := v.conditions.Firmware[v.family]
 		return require(listed, "processors of the family %s are not allowed", v.family)
 	}},
 	{"listed chip", func(v *verification) error {
-		return require(len(v.policy.Chips) == 0 || contains(v.policy.Chips, v.report.ChipId), "the chip %x is not among the allowed ones", v.report.ChipId)
+		return require(len(v.conditions.Chips) == 0 || contains(v.conditions.Chips, v.report.ChipId), "the chip %x is not among the allowed ones", v.report.ChipId)
 	}},
 	{"fields", (*verification).validateFields},
 	{"committed levels", func(v *verification) error {
@@ -147,4 +147,4 @@ var policyChecks = []check{
 	}},
 }
 
-func (v *verification) lowestLevels() Levels { return v.policy.Firmware[v.family] }
+func (v *verification) lowestLevels() Levels { return v.conditions.Firmware[v.family] }

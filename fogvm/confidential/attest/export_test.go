@@ -9,7 +9,7 @@ import (
 
 // CheckNames returns the name of every check, and of every option that the library gets.
 func CheckNames() (names []string) {
-	v := newVerification(Policy{}, Expected{})
+	v := newVerification(Conditions{}, Expected{})
 	for _, c := range v.checks {
 		names = append(names, c.name)
 	}
@@ -24,7 +24,7 @@ func CheckNames() (names []string) {
 
 // VerifyWithout is VerifySNP without the named check. If ark is set, it and ask stand in for AMD's
 // built-in certificates of Genoa.
-func VerifyWithout(name string, ask, ark *x509.Certificate, e Evidence, p Policy, want Expected) error {
+func VerifyWithout(name string, ask, ark *x509.Certificate, e Evidence, p Conditions, want Expected) error {
 	v := newVerification(p, want)
 	v.checks = slices.DeleteFunc(slices.Clone(v.checks), func(c check) bool { return c.name == name })
 	v.chainRules = slices.DeleteFunc(slices.Clone(v.chainRules), func(r chainRule) bool { return r.name == name })
@@ -37,7 +37,7 @@ func VerifyWithout(name string, ask, ark *x509.Certificate, e Evidence, p Policy
 }
 
 // InspectWithout is the verdict of InspectSNP without the named option of the library.
-func InspectWithout(name string, e Evidence, p Policy) error {
+func InspectWithout(name string, e Evidence, p Conditions) error {
 	v := newVerification(p, Expected{})
 	v.checks = slices.Concat(chainChecks, reportChecks)
 	v.chainRules = slices.DeleteFunc(slices.Clone(v.chainRules), func(r chainRule) bool { return r.name == name })

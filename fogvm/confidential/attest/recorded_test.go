@@ -28,18 +28,18 @@ func recordedEvidence() attest.Evidence {
 
 func TestRecordedReportIsGenuineButNotGoodEnough(t *testing.T) {
 	e := recordedEvidence()
-	got, err := attest.InspectSNP(e, attest.Policy{Time: recordedTime})
+	got, err := attest.InspectSNP(e, attest.Conditions{Time: recordedTime})
 	if err != nil || got.Simulated || got.Family != "Milan" || got.Levels != (attest.Levels{Boot: 2, SNP: 5, Microcode: 68}) ||
 		got.ReportData != [64]byte{1, 2, 3, 4, 5} || got.Measurement[0] != 0xb0 || !got.Debug || got.AliasChecked || got.MigrationAgent {
 		t.Fatalf("got %+v, %v", got, err)
 	}
-	for message, policy := range map[string]attest.Policy{
-		"Milan are not allowed":   {Time: recordedTime, Firmware: attest.DefaultFirmware()},
-		"debug":                   {Time: recordedTime, Firmware: map[string]attest.Levels{"Milan": {}}},
-		"expired":                 {Time: policyTime.Unix()},
-		"not one of the policy's": {Time: recordedTime, Roots: [][]byte{newChip().Root()}},
+	for message, conditions := range map[string]attest.Conditions{
+		"Milan are not allowed":       {Time: recordedTime, Firmware: attest.DefaultFirmware()},
+		"debug":                       {Time: recordedTime, Firmware: map[string]attest.Levels{"Milan": {}}},
+		"expired":                     {Time: judgedAt.Unix()},
+		"not among the accepted ones": {Time: recordedTime, Roots: [][]byte{newChip().Root()}},
 	} {
-		if _, err := attest.VerifySNP(e, policy, got.Expected); err == nil || !strings.Contains(err.Error(), message) {
+		if _, err := attest.VerifySNP(e, conditions, got.Expected); err == nil || !strings.Contains(err.Error(), message) {
 			t.Errorf("got %v, want an error with %q", err, message)
 		}
 	}
@@ -61,7 +61,7 @@ func refuseEachChange(t *testing.T, b []byte, step int, verify func() error) {
 func TestChangedRecordedEvidenceFails(t *testing.T) {
 	e := recordedEvidence()
 	inspect := func() error {
-		_, err := attest.InspectSNP(e, attest.Policy{Time: recordedTime})
+		_, err := attest.InspectSNP(e, attest.Conditions{Time: recordedTime})
 		return err
 	}
 	refuseEachChange(t, e.Report, 1, inspect)
@@ -81,7 +81,7 @@ func FuzzEvidence(f *testing.F) {
 			t.Error(err)
 		}
 		const signed = 0x2a0
-		if _, err := attest.InspectSNP(changed, attest.Policy{Time: recordedTime}); err == nil && !bytes.Equal(report[:signed], e.Report[:signed]) {
+		if _, err := attest.InspectSNP(changed, attest.Conditions{Time: recordedTime}); err == nil && !bytes.Equal(report[:signed], e.Report[:signed]) {
 			t.Error("a changed report was accepted")
 		}
 	})
@@ -160,10 +160,10 @@ func TestComputedMeasurementVerifiesOnRealHardware(t *testing.T) {
 	e := attest.Evidence{Report: file[4 : 4+attest.ReportSize], Certificates: [][]byte{vcek.Bytes}}
 	want := attest.Expected{Measurement: must(boot.Measurement()), HostData: must(attest.HostDataOf(e.Report))}
 	copy(want.ReportData[:], "attest-test-fixture-2026")
-	// AMD issued the certificate half a year after this policy's time.
-	policy := attest.Policy{Time: recordedTime, Firmware: map[string]attest.Levels{"Milan": {Boot: 4, SNP: 23, Microcode: 213}}}
+	// AMD issued the certificate half a year after the time of these conditions.
+	conditions := attest.Conditions{Time: recordedTime, Firmware: map[string]attest.Levels{"Milan": {Boot: 4, SNP: 23, Microcode: 213}}}
 	verify := func() error {
-		_, err := attest.VerifySNP(e, policy, want)
+		_, err := attest.VerifySNP(e, conditions, want)
 		return err
 	}
 	if err := verify(); err != nil {

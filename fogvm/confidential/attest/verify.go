@@ -13,9 +13,9 @@ import (
 	"github.com/google/go-sev-guest/verify/trust"
 )
 
-// VerifySNP checks that a processor which the policy trusts has signed the report, that the host
+// VerifySNP checks that a processor which the conditions trust has signed the report, that the host
 // cannot look into the guest, and that the report has the expected values.
-func VerifySNP(e Evidence, p Policy, want Expected) (Facts, error) {
+func VerifySNP(e Evidence, p Conditions, want Expected) (Facts, error) {
 	return newVerification(p, want).verify(e)
 }
 
@@ -29,9 +29,9 @@ type Recorded struct {
 	VMPL           int  // the privilege level that asked for the report; 0 is the highest
 }
 
-// InspectSNP checks only that a report is genuine, and returns its content. It ignores the policy's
+// InspectSNP checks only that a report is genuine, and returns its content. It ignores the conditions'
 // Firmware and Chips, and accepts guests that hide nothing. Never give away a secret on its word.
-func InspectSNP(e Evidence, p Policy) (Recorded, error) {
+func InspectSNP(e Evidence, p Conditions) (Recorded, error) {
 	v := newVerification(p, Expected{})
 	v.checks = slices.Concat(chainChecks, reportChecks)
 	facts, err := v.verify(e)
@@ -52,8 +52,8 @@ func InspectSNP(e Evidence, p Policy) (Recorded, error) {
 }
 
 // VerifyCertificates checks the certificates of an Evidence without a report, and returns whom they
-// name. It ignores the policy's Firmware and Chips.
-func VerifyCertificates(certificates [][]byte, p Policy) (Facts, error) {
+// name. It ignores the conditions' Firmware and Chips.
+func VerifyCertificates(certificates [][]byte, p Conditions) (Facts, error) {
 	v := newVerification(p, Expected{})
 	v.checks = chainChecks
 	if err := v.loadCertificates(certificates); err != nil {
@@ -77,8 +77,8 @@ type verification struct {
 	fieldRules []fieldRule
 	amd        map[string]*trust.AMDRootCerts // built into the library; read only
 
-	policy Policy
-	want   Expected
+	conditions Conditions
+	want       Expected
 
 	raw        []byte
 	report     *sevsnp.Report
@@ -89,10 +89,10 @@ type verification struct {
 	lists      []*x509.RevocationList // those that name the evidence's root
 }
 
-func newVerification(p Policy, want Expected) *verification {
+func newVerification(p Conditions, want Expected) *verification {
 	return &verification{
-		checks: slices.Concat(chainChecks, reportChecks, policyChecks), chainRules: chainRules, fieldRules: fieldRules,
-		amd: trust.DefaultRootCerts, policy: p, want: want,
+		checks: slices.Concat(chainChecks, reportChecks, conditionChecks), chainRules: chainRules, fieldRules: fieldRules,
+		amd: trust.DefaultRootCerts, conditions: p, want: want,
 	}
 }
 
@@ -145,10 +145,10 @@ func (v *verification) loadCertificates(certificates [][]byte) error {
 	default:
 		return fmt.Errorf("the chip's certificate has the unknown issuer %q", v.vcek.Issuer.CommonName)
 	}
-	for i, der := range v.policy.RevocationLists {
+	for i, der := range v.conditions.RevocationLists {
 		list, err := x509.ParseRevocationList(der)
 		if err != nil {
-			return fmt.Errorf("revocation list %d of the policy is malformed: %w", i+1, err)
+			return fmt.Errorf("revocation list %d is malformed: %w", i+1, err)
 		}
 		if list.Issuer.String() == v.issuers.Ark.Subject.String() {
 			v.lists = append(v.lists, list)
@@ -158,9 +158,9 @@ func (v *verification) loadCertificates(certificates [][]byte) error {
 }
 
 // time returns when the chain is judged. AMD issues a chip's certificate on request, so it is often
-// younger than the policy. The certificate's own date is signed, and can only move the time forward.
+// younger than the conditions. The certificate's own date is signed, and can only move the time forward.
 func (v *verification) time() time.Time {
-	if at := time.Unix(v.policy.Time, 0); at.After(v.vcek.NotBefore) {
+	if at := time.Unix(v.conditions.Time, 0); at.After(v.vcek.NotBefore) {
 		return at
 	}
 	return v.vcek.NotBefore

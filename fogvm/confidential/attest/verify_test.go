@@ -31,23 +31,23 @@ const (
 
 var (
 	// The machine's clock is always before this time.
-	policyTime = time.Date(3000, 1, 1, 0, 0, 0, 0, time.UTC)
-	lowest     = attest.Levels{Boot: 10, TEE: 1, SNP: 20, Microcode: 80}
-	expected   = attest.Expected{Measurement: [48]byte{1}, HostData: [32]byte{2}, ReportData: [64]byte{3}}
+	judgedAt = time.Date(3000, 1, 1, 0, 0, 0, 0, time.UTC)
+	lowest   = attest.Levels{Boot: 10, TEE: 1, SNP: 20, Microcode: 80}
+	expected = attest.Expected{Measurement: [48]byte{1}, HostData: [32]byte{2}, ReportData: [64]byte{3}}
 )
 
-// trial is good evidence with its policy, which a case then changes.
+// trial is good evidence with its conditions, which a case then changes.
 type trial struct {
-	chip     *simulated.Processor
-	evidence attest.Evidence
-	policy   attest.Policy
-	want     attest.Expected
-	ask, ark *x509.Certificate // stand in for AMD's, if set
+	chip       *simulated.Processor
+	evidence   attest.Evidence
+	conditions attest.Conditions
+	want       attest.Expected
+	ask, ark   *x509.Certificate // stand in for AMD's, if set
 }
 
 func newTrial(chip *simulated.Processor) *trial {
-	return &trial{chip: chip, evidence: must(chip.Attest(expected)), want: expected, policy: attest.Policy{
-		Firmware: map[string]attest.Levels{"Genoa": lowest}, Time: policyTime.Unix(), Roots: [][]byte{chip.Root()},
+	return &trial{chip: chip, evidence: must(chip.Attest(expected)), want: expected, conditions: attest.Conditions{
+		Firmware: map[string]attest.Levels{"Genoa": lowest}, Time: judgedAt.Unix(), Roots: [][]byte{chip.Root()},
 	}}
 }
 
@@ -56,7 +56,7 @@ func newChip() *simulated.Processor {
 }
 
 func (t *trial) verifyWithout(check string) error {
-	return attest.VerifyWithout(check, t.ask, t.ark, t.evidence, t.policy, t.want)
+	return attest.VerifyWithout(check, t.ask, t.ark, t.evidence, t.conditions, t.want)
 }
 
 func (t *trial) use(chip *simulated.Processor) {
@@ -68,12 +68,12 @@ func (t *trial) sign(change func(*simulated.Report)) {
 }
 
 func (t *trial) addList(until time.Time, revoke bool) {
-	t.policy.RevocationLists = append(t.policy.RevocationLists, must(t.chip.RevocationList(until.Add(-7*day), until, revoke)))
+	t.conditions.RevocationLists = append(t.conditions.RevocationLists, must(t.chip.RevocationList(until.Add(-7*day), until, revoke)))
 }
 
 // pretendAMD makes the chip's root AMD's, and a stranger's signing key the known one.
 func (t *trial) pretendAMD() {
-	t.policy.Roots = nil
+	t.conditions.Roots = nil
 	t.ask = must(x509.ParseCertificate(must(newChip().Attest(expected)).Certificates[1]))
 	t.ark = must(x509.ParseCertificate(t.chip.Root()))
 }
@@ -87,11 +87,13 @@ func chipWith(o simulated.Options) func(*trial) {
 func otherRoot(o simulated.Options) func(*trial) {
 	return func(t *trial) {
 		t.use(must(simulated.New(o)))
-		t.policy.Roots = [][]byte{t.chip.Root()}
+		t.conditions.Roots = [][]byte{t.chip.Root()}
 	}
 }
 
-func needs(l attest.Levels) func(*trial) { return func(t *trial) { t.policy.Firmware["Genoa"] = l } }
+func needs(l attest.Levels) func(*trial) {
+	return func(t *trial) { t.conditions.Firmware["Genoa"] = l }
+}
 
 func setLevels(r *simulated.Report, tcb uint64) {
 	r.ReportedTcb, r.CurrentTcb, r.CommittedTcb, r.LaunchTcb = tcb, tcb, tcb, tcb
@@ -121,27 +123,27 @@ var badCases = []struct {
 }{
 	{"simulated evidence", "simulated", "simulated processor", func(t *trial) {
 		t.use(must(simulated.New(simulated.Options{})))
-		t.policy.Roots = nil
+		t.conditions.Roots = nil
 	}},
 	{"simulated evidence under a listed root", "simulated", "simulated processor", otherRoot(simulated.Options{})},
 	{"Turin", "readable family", "cannot be verified yet", func(t *trial) {
 		otherRoot(simulated.Options{Unmarked: true, Family: "Turin"})(t)
-		t.policy.Firmware["Turin"] = lowest
+		t.conditions.Firmware["Turin"] = lowest
 	}},
 	{"a hidden certificate", "one certificate", "hidden", hideCertificate},
-	{"a self-made root", "AMD's root", "not AMD's", func(t *trial) { t.policy.Roots = nil; t.addList(policyTime, false) }},
-	{"a self-made root without the mark", "", "not AMD's", func(t *trial) { t.policy.Roots, t.policy.Simulated = nil, true }},
-	{"another root", "policy's root", "not one of the policy's", func(t *trial) { t.use(newChip()) }},
+	{"a self-made root", "AMD's root", "not AMD's", func(t *trial) { t.conditions.Roots = nil; t.addList(judgedAt, false) }},
+	{"a self-made root without the mark", "", "not AMD's", func(t *trial) { t.conditions.Roots, t.conditions.Simulated = nil, true }},
+	{"another root", "accepted root", "not among the accepted ones", func(t *trial) { t.use(newChip()) }},
 	{"an unknown signing key", "known signing key", "not the known one", (*trial).pretendAMD},
 	{"a forged list", "list's signature", "not signed by the root", func(t *trial) {
-		t.addList(policyTime, false)
-		list := t.policy.RevocationLists[0]
+		t.addList(judgedAt, false)
+		list := t.conditions.RevocationLists[0]
 		list[len(list)-1] ^= 1
 	}},
-	{"a revoked signing key", "revoked", "revoked", func(t *trial) { t.addList(policyTime, true) }},
-	{"revoked in an older list", "revoked", "revoked", func(t *trial) { t.addList(policyTime, false); t.addList(policyTime.Add(-day), true) }},
-	{"an old list", "list's age", "out of date", func(t *trial) { t.addList(policyTime.Add(-time.Second), false) }},
-	{"a malformed list", "", "list 1 of the policy is malformed", func(t *trial) { t.policy.RevocationLists = [][]byte{{1}} }},
+	{"a revoked signing key", "revoked", "revoked", func(t *trial) { t.addList(judgedAt, true) }},
+	{"revoked in an older list", "revoked", "revoked", func(t *trial) { t.addList(judgedAt, false); t.addList(judgedAt.Add(-day), true) }},
+	{"an old list", "list's age", "out of date", func(t *trial) { t.addList(judgedAt.Add(-time.Second), false) }},
+	{"a malformed list", "", "list 1 is malformed", func(t *trial) { t.conditions.RevocationLists = [][]byte{{1}} }},
 
 	{"a trailing byte", "size", "1185 bytes", func(t *trial) { t.evidence.Report = append(t.evidence.Report, 0) }},
 	{"a short report", "", "1183 bytes", func(t *trial) { t.evidence.Report = t.evidence.Report[:1183] }},
@@ -158,13 +160,13 @@ var badCases = []struct {
 	}},
 	{"a self-made chip under AMD's chain", "signature", "do not verify", func(t *trial) {
 		amd := trust.DefaultRootCerts["Genoa"].ProductCerts
-		t.policy.Roots, t.evidence.Certificates[1], t.evidence.Certificates[2] = nil, amd.Ask.Raw, amd.Ark.Raw
+		t.conditions.Roots, t.evidence.Certificates[1], t.evidence.Certificates[2] = nil, amd.Ask.Raw, amd.Ark.Raw
 	}},
 	{"a self-made chip alone", "signature", "do not verify", func(t *trial) {
-		t.policy.Roots, t.evidence.Certificates = nil, t.evidence.Certificates[:1]
+		t.conditions.Roots, t.evidence.Certificates = nil, t.evidence.Certificates[:1]
 	}},
 	{"a report of another family", "signature", "not a known Genoa", signed(func(r *simulated.Report) { r.Cpuid1EaxFms = abi.FmsToCpuid1Eax(0x19, 1, 1) })},
-	{"an expired certificate", "time", "expired", chipWith(simulated.Options{NotAfter: policyTime.Add(-time.Second)})},
+	{"an expired certificate", "time", "expired", chipWith(simulated.Options{NotAfter: judgedAt.Add(-time.Second)})},
 	{"no certificate", "", "0 certificates", func(t *trial) { t.evidence.Certificates = nil }},
 	{"half a chain", "", "2 certificates", func(t *trial) { t.evidence.Certificates = t.evidence.Certificates[:2] }},
 	{"a chain in the wrong order", "", "not the VCEK", func(t *trial) { slices.Reverse(t.evidence.Certificates) }},
@@ -179,8 +181,8 @@ var badCases = []struct {
 	}},
 
 	{"Milan", "listed family", "Milan are not allowed", otherRoot(simulated.Options{Unmarked: true, Family: "Milan"})},
-	{"no family at all", "listed family", "Genoa are not allowed", func(t *trial) { t.policy.Firmware = nil }},
-	{"an unlisted chip", "listed chip", "not among the allowed", func(t *trial) { t.policy.Chips = [][]byte{make([]byte, 64), nil} }},
+	{"no family at all", "listed family", "Genoa are not allowed", func(t *trial) { t.conditions.Firmware = nil }},
+	{"an unlisted chip", "listed chip", "not among the allowed", func(t *trial) { t.conditions.Chips = [][]byte{make([]byte, 64), nil} }},
 	{"old current levels", "fields", "contradict", signed(func(r *simulated.Report) { r.CurrentTcb -= oneSNPStep })},
 	{"old committed levels", "committed levels", "go back", signed(func(r *simulated.Report) { r.CommittedTcb -= oneSNPStep })},
 	{"old levels at launch", "launch levels", "launched on firmware", signed(func(r *simulated.Report) { r.LaunchTcb -= oneSNPStep })},
@@ -215,7 +217,7 @@ func TestBadEvidenceIsRefusedAndEachCheckIsNeeded(t *testing.T) {
 	for _, c := range badCases {
 		trial := newTrial(chip)
 		c.spoil(trial)
-		_, err := attest.VerifySNP(trial.evidence, trial.policy, trial.want)
+		_, err := attest.VerifySNP(trial.evidence, trial.conditions, trial.want)
 		if trial.ark != nil {
 			err = trial.verifyWithout("")
 		}
@@ -232,9 +234,9 @@ func TestBadEvidenceIsRefusedAndEachCheckIsNeeded(t *testing.T) {
 	}
 
 	// Without our issuers, the library falls back to AMD's. Only AMD's own evidence can show that.
-	e, policy := recordedEvidence(), attest.Policy{Time: recordedTime, Roots: [][]byte{chip.Root()}}
+	e, conditions := recordedEvidence(), attest.Conditions{Time: recordedTime, Roots: [][]byte{chip.Root()}}
 	e.Certificates = append(e.Certificates, newTrial(chip).evidence.Certificates[1:]...)
-	if _, err := attest.InspectSNP(e, policy); err != nil && attest.InspectWithout("issuers", e, policy) == nil {
+	if _, err := attest.InspectSNP(e, conditions); err != nil && attest.InspectWithout("issuers", e, conditions) == nil {
 		needed["issuers"]++
 	}
 
@@ -255,26 +257,26 @@ func TestGoodEvidenceVerifies(t *testing.T) {
 	for name, change := range map[string]func(*trial){
 		"exactly the lowest levels":    func(*trial) {},
 		"higher levels":                chipWith(simulated.Options{}),
-		"a certificate issued later":   chipWith(simulated.Options{NotBefore: policyTime.Add(400 * day)}),
-		"a policy without a time":      func(t *trial) { t.policy.Time = 0 },
-		"a listed chip":                func(t *trial) { t.policy.Chips = [][]byte{{1}, chip.Facts().Chip} },
+		"a certificate issued later":   chipWith(simulated.Options{NotBefore: judgedAt.Add(400 * day)}),
+		"conditions without a time":    func(t *trial) { t.conditions.Time = 0 },
+		"a listed chip":                func(t *trial) { t.conditions.Chips = [][]byte{{1}, chip.Facts().Chip} },
 		"newer firmware on trial":      signed(func(r *simulated.Report) { r.CurrentTcb += oneSNPStep; r.CurrentBuild++ }),
 		"other features of a platform": signed(func(r *simulated.Report) { r.PlatformInfo = 0x7f }),
-		"an old and a current list":    func(t *trial) { t.addList(policyTime.Add(-day), false); t.addList(policyTime, false) },
-		"a list issued later":          func(t *trial) { t.addList(policyTime.Add(30*day), false) },
+		"an old and a current list":    func(t *trial) { t.addList(judgedAt.Add(-day), false); t.addList(judgedAt, false) },
+		"a list issued later":          func(t *trial) { t.addList(judgedAt.Add(30*day), false) },
 		"a list of another root": func(t *trial) {
-			t.policy.RevocationLists = [][]byte{must(newChip().RevocationList(policyTime.Add(-2*day), policyTime.Add(-day), true))}
+			t.conditions.RevocationLists = [][]byte{must(newChip().RevocationList(judgedAt.Add(-2*day), judgedAt.Add(-day), true))}
 		},
-		"real, where simulated is allowed": func(t *trial) { t.policy.Simulated = true },
-		"simulated, where it is allowed":   func(t *trial) { t.use(must(simulated.New(simulated.Options{}))); t.policy.Simulated = true },
+		"real, where simulated is allowed": func(t *trial) { t.conditions.Simulated = true },
+		"simulated, where it is allowed":   func(t *trial) { t.use(must(simulated.New(simulated.Options{}))); t.conditions.Simulated = true },
 		"Milan, where it is listed": func(t *trial) {
 			otherRoot(simulated.Options{Unmarked: true, Family: "Milan"})(t)
-			t.policy.Firmware["Milan"] = lowest
+			t.conditions.Firmware["Milan"] = lowest
 		},
 	} {
 		trial := newTrial(chip)
 		change(trial)
-		facts, err := attest.VerifySNP(trial.evidence, trial.policy, trial.want)
+		facts, err := attest.VerifySNP(trial.evidence, trial.conditions, trial.want)
 		if err != nil || !reflect.DeepEqual(facts, trial.chip.Facts()) || facts.Simulated != attest.IsSimulated(trial.evidence) {
 			t.Errorf("%s: got %+v, %v", name, facts, err)
 		}
@@ -284,7 +286,7 @@ func TestGoodEvidenceVerifies(t *testing.T) {
 func TestNewSigningKeyOfAMDIsAcceptedWithAList(t *testing.T) {
 	trial := newTrial(newChip())
 	trial.pretendAMD()
-	trial.addList(policyTime, false)
+	trial.addList(judgedAt, false)
 	if err := trial.verifyWithout(""); err != nil {
 		t.Error(err)
 	}
@@ -311,14 +313,14 @@ func TestFieldsOfAnUnverifiedReport(t *testing.T) {
 func TestCertificatesVerifyWithoutAReport(t *testing.T) {
 	trial := newTrial(newChip())
 	chain := trial.evidence.Certificates
-	if facts, err := attest.VerifyCertificates(chain, trial.policy); err != nil || !reflect.DeepEqual(facts, trial.chip.Facts()) {
+	if facts, err := attest.VerifyCertificates(chain, trial.conditions); err != nil || !reflect.DeepEqual(facts, trial.chip.Facts()) {
 		t.Errorf("got %+v, %v", facts, err)
 	}
-	if _, err := attest.VerifyCertificates(chain, attest.Policy{}); err == nil {
+	if _, err := attest.VerifyCertificates(chain, attest.Conditions{}); err == nil {
 		t.Error("a self-made root was accepted")
 	}
 	chain[0][len(chain[0])-1] ^= 1
-	if _, err := attest.VerifyCertificates(chain, trial.policy); err == nil {
+	if _, err := attest.VerifyCertificates(chain, trial.conditions); err == nil {
 		t.Error("a changed certificate was accepted")
 	}
 }

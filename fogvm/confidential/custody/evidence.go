@@ -209,7 +209,7 @@ func (c *candidate) checkHardware() error {
 	if want.Measurement, err = boot.Measurement(); err != nil {
 		return err
 	}
-	conditions := PolicyOf(c.Spec.Grant)
+	conditions := ConditionsOf(c.Spec.Grant)
 	conditions.Roots = c.Vendor
 	if c.Facts, err = attest.VerifySNP(c.Hardware(), conditions, want); err != nil {
 		return err
@@ -217,9 +217,9 @@ func (c *candidate) checkHardware() error {
 	return require(c.Simulated == simulated, "the evidence is only partly simulated")
 }
 
-// PolicyOf returns the conditions of a grant for the hardware.
-func PolicyOf(g *appspec.Grant) attest.Policy {
-	p := attest.Policy{Simulated: g.Simulated, Chips: g.Chips, Time: int64(g.Time), RevocationLists: g.RevocationLists, Firmware: map[string]attest.Levels{}}
+// ConditionsOf returns the conditions of a grant for the hardware.
+func ConditionsOf(g *appspec.Grant) attest.Conditions {
+	p := attest.Conditions{Simulated: g.Simulated, Chips: g.Chips, Time: int64(g.Time), RevocationLists: g.RevocationLists, Firmware: map[string]attest.Levels{}}
 	for family, levels := range g.Firmware {
 		p.Firmware[family] = attest.Levels(levels)
 	}

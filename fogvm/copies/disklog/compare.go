@@ -34,7 +34,7 @@ type comparison struct {
 	running  turn // held from a request to its last reply
 	requests uint64
 
-	// The blocks of the extent watched that the guest has written since it was hashed. Guarded by Log.writing.
+	// The blocks of the extent watched that the guest has written since it was hashed. Protected by Log.writing.
 	watched extent
 	written [blocksPerExtent]bool
 }

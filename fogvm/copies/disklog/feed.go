@@ -30,7 +30,7 @@ type feed struct {
 	exactAt  rules.Position // earlier commits are left out
 	pingedAt time.Time
 
-	// Guarded by Log.mu.
+	// Protected by Log.mu.
 	queue        []*entry
 	queued       int64
 	unmarked     int64 // bytes that were queued since the last commit

@@ -89,7 +89,7 @@ type Log struct {
 	syncing   turn
 	mu        sync.Mutex
 
-	ahead      lookAhead // guarded by writing
+	ahead      lookAhead // protected by writing
 	comparison comparison
 
 	rule      rules.Rule
@@ -111,8 +111,8 @@ type Log struct {
 	rhythm    flushRhythm
 	err       error // ErrClosed, or the failure after which the disks cannot be trusted
 
-	queuedSoFar int64     // what all writes have counted in a feed's queue; guarded by mu
-	speed       linkSpeed // guarded by mu
+	queuedSoFar int64     // what all writes have counted in a feed's queue; protected by mu
+	speed       linkSpeed // protected by mu
 	failedReads atomic.Uint64
 	running     sync.WaitGroup // the calls of Feed, and the sync of the floor
 }

@@ -68,7 +68,7 @@ type Mesh struct {
 	learned   [][]byte        // from Learn, until a verifier has them
 	logPeers  func()          // nil without LogRefusals
 
-	// Set by Start. mu guards verifier, savedHash, refused, lastRefusal and lastProblem.
+	// Set by Start. mu protects verifier, savedHash, refused, lastRefusal and lastProblem.
 	pin         Pin
 	public      wg.Key
 	space       wg.Space

@@ -36,7 +36,7 @@ var credentialUnits = []string{"systemd-sysctl.service", "systemd-sysusers.servi
 const (
 	// EntrypointUnit lets systemd show, order and stop the application. Its own process is a
 	// placeholder that provides the connection to the journal. The agent starts the application in
-	// the unit's control group, and applies the usual restart policy.
+	// the unit's control group, and applies the usual restart rule.
 	EntrypointUnit = "entrypoint.service"
 	// watchUnit waits for the first agent's death, and then runs its successors.
 	watchUnit = "formation-agent.service"

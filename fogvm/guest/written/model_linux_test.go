@@ -192,7 +192,7 @@ func (m *model) ship(t *rapid.T) {
 	if rapid.Bool().Draw(t, "Fit is interrupted") {
 		m.interruptFit(next, rapid.IntRange(0, 3).Draw(t, "steps"))
 	}
-	m.setup.RefusesConflicts = rapid.Bool().Draw(t, "guards data")
+	m.setup.RefusesConflicts = rapid.Bool().Draw(t, "refuses conflicts")
 	conflicts := []string(m.boot(next))
 	isRefused := conflicts != nil
 	if !isRefused {

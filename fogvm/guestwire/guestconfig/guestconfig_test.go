@@ -113,10 +113,10 @@ func TestPackArrivesInTheGuest(t *testing.T) {
 	}, convert(all), convert(command))
 }
 
-func TestGuestGuardsDataOnlyIfItsReleaseCanBeUndone(t *testing.T) {
+func TestGuestRefusesConflictsOnlyIfItsReleaseCanBeUndone(t *testing.T) {
 	for name, c := range map[string]struct {
-		change func(*appspec.Spec)
-		guards bool
+		change  func(*appspec.Spec)
+		refuses bool
 	}{
 		"with a fallback":         {func(*appspec.Spec) {}, true},
 		"without one":             {func(s *appspec.Spec) { s.Fallback = appspec.Fallback{} }, false},
@@ -127,7 +127,7 @@ func TestGuestGuardsDataOnlyIfItsReleaseCanBeUndone(t *testing.T) {
 		spec := &appspec.Spec{Generation: 2}
 		spec.Fallback = appspec.Fallback{From: 2, For: spec.ReleaseID()}
 		c.change(spec)
-		if got := Of(spec, &rootnode.Root{}, 0).RefusesConflicts; got != c.guards {
+		if got := Of(spec, &rootnode.Root{}, 0).RefusesConflicts; got != c.refuses {
 			t.Errorf("%s: RefusesConflicts is %v", name, got)
 		}
 	}

@@ -17,7 +17,7 @@ const (
 	Unhealthy Phase = "unhealthy" // up but failing; see Reason
 	Stopping  Phase = "stopping"
 	Stopped   Phase = "stopped" // Run is false; the disk is kept
-	Failed    Phase = "failed"  // see Reason; retried with back-off, unless the entrypoint's restart policy gave up
+	Failed    Phase = "failed"  // see Reason; retried with back-off, unless the entrypoint's restart rule gave up
 )
 
 // Status is the observed state of a VM.

@@ -126,9 +126,9 @@ func (c Cache) listFile(family string) string { return filepath.Join(c.Dir, "rev
 // chain leaves out AMD's own certificates, which every verifier has built in.
 func (c Cache) chain(vcek []byte) [][]byte { return append([][]byte{vcek}, c.Chain...) }
 
-// verifyChip judges a certificate on the day of its issue; the owner's policy judges its age.
+// verifyChip judges a certificate on the day of its issue; the owner's conditions judge its age.
 func (c Cache) verifyChip(der []byte) (attest.Facts, error) {
-	return attest.VerifyCertificates(c.chain(der), attest.Policy{Roots: c.Chain[min(1, len(c.Chain)):]})
+	return attest.VerifyCertificates(c.chain(der), attest.Conditions{Roots: c.Chain[min(1, len(c.Chain)):]})
 }
 
 func (c Cache) checkChip(der []byte, path string) error {

@@ -1,7 +1,7 @@
 // Package simulated is an SEV-SNP processor in software, for machines without one and for tests.
 //
 // It signs whatever it is told to, with keys that it has made itself, so its evidence proves nothing.
-// Its certificates say so, and attest accepts them only with Policy.Simulated.
+// Its certificates say so, and attest accepts them only with Conditions.Simulated.
 package simulated
 
 import (
@@ -25,12 +25,12 @@ import (
 
 // Options describe a processor. The zero value is the one that a node runs; the fields are for tests.
 type Options struct {
-	// Unmarked leaves out the mark of the simulation. The evidence then counts as real under a policy
-	// whose Roots have the processor's Root, and is refused by every other policy.
+	// Unmarked leaves out the mark of the simulation. The evidence then counts as real under conditions
+	// whose Roots have the processor's Root, and is refused by all others.
 	Unmarked bool
 	// Family is "Genoa" unless set.
 	Family string
-	// Levels are far above AMD's unless set, so that a stored processor meets future policies.
+	// Levels are far above AMD's unless set, so that a stored processor meets future conditions.
 	Levels *attest.Levels
 	// NotBefore and NotAfter limit the chip's certificate. It is always valid unless they are set.
 	NotBefore, NotAfter time.Time
@@ -98,7 +98,7 @@ func assemble(vcek, ask, ark signer) (*Processor, error) {
 	}, nil
 }
 
-// Root returns the root certificate, for Policy.Roots.
+// Root returns the root certificate, for Conditions.Roots.
 func (p *Processor) Root() []byte { return slices.Clone(p.ark.certificate.Raw) }
 
 // Facts returns what a verifier learns from the processor's evidence.

@@ -20,7 +20,7 @@ func TestStoredProcessorIsTheSameChip(t *testing.T) {
 	made := must(New(Options{}))
 	want := attest.Expected{Measurement: [48]byte{1}, HostData: [32]byte{2}, ReportData: [64]byte{3}}
 	e := must(must(Parse(must(made.Marshal()))).Attest(want))
-	facts, err := attest.VerifySNP(e, attest.Policy{Simulated: true, Firmware: attest.DefaultFirmware()}, want)
+	facts, err := attest.VerifySNP(e, attest.Conditions{Simulated: true, Firmware: attest.DefaultFirmware()}, want)
 	if err != nil || !facts.Simulated || !reflect.DeepEqual(facts, made.Facts()) {
 		t.Errorf("got %+v, %v; want %+v", facts, err, made.Facts())
 	}

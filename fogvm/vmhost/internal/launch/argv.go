@@ -33,7 +33,7 @@ type descriptors struct {
 	template bool
 }
 
-// Sandbox is QEMU's seccomp policy. elevateprivileges=deny rules out -runas, so we drop credentials
+// Sandbox is QEMU's seccomp filter. elevateprivileges=deny rules out -runas, so we drop credentials
 // before QEMU starts.
 const Sandbox = "on,obsolete=deny,elevateprivileges=deny,spawn=deny,resourcecontrol=deny"
 

@@ -57,7 +57,7 @@ func (n *testNode) start(l Limits) {
 	if n.flows, err = flowlog.Open(n.dir, discard); err != nil {
 		n.Fatal(err)
 	}
-	n.sharer = NewSharer(Policy{l, func(owner string) bool { return owner != *n.operator.Load() }, n.flows},
+	n.sharer = NewSharer(Rules{l, func(owner string) bool { return owner != *n.operator.Load() }, n.flows},
 		func(vm string, to netip.AddrPort) { n.blocked <- fmt.Sprint(vm, " ", to) })
 	ctx, cancel := context.WithCancel(n.Context())
 	n.ctx, n.crash = ctx, func() { cancel(); n.parts.Wait() }
@@ -239,7 +239,7 @@ func TestFlowsOfStrangersReachTheLogAcrossACrash(t *testing.T) {
 		n.connect(g)
 		<-time.After(2 * time.Minute)
 		if got := n.who(start); got != "stranger 5" || len(g.reportAfter(0).Flows) != 0 {
-			n.Errorf("after the crash: %q, and the guard keeps %v", got, g.reportAfter(0).Flows)
+			n.Errorf("after the crash: %q, and the limiter keeps %v", got, g.reportAfter(0).Flows)
 		}
 		g.AddFlow(guestnet.Flow{From: victim, To: victim, Start: time.Now(), Seen: time.Now()})
 		g.Finish()
@@ -260,7 +260,7 @@ func TestFloodWithoutFormdLeavesAGapWithItsName(t *testing.T) {
 		at := time.Now()
 		g.addFlows(10, victim)
 		if len(g.queue) != maxQueue+1 {
-			n.Errorf("the guard has %d entries", len(g.queue))
+			n.Errorf("the limiter has %d entries", len(g.queue))
 		}
 		g.queue, g.first = g.queue[maxQueue-2000:], maxQueue-2000
 		n.start(nodeWide)

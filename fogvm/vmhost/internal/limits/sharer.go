@@ -18,8 +18,8 @@ import (
 	"github.com/formthefog/formation/internal/wakeup"
 )
 
-// Policy says how a node treats the guests of strangers.
-type Policy struct {
+// Rules say how a node treats the guests of strangers.
+type Rules struct {
 	// Limits apply to all of these guests together.
 	Limits Limits
 	// IsStranger classifies a VM's owner key. It is asked again every few seconds.
@@ -28,9 +28,9 @@ type Policy struct {
 	Flows *flowlog.Log
 }
 
-// Sharer divides the limits of a Policy between the guests that it follows. It is safe for concurrent use.
+// Sharer divides the limits of its Rules between the guests that it follows. It is safe for concurrent use.
 type Sharer struct {
-	policy    Policy
+	rules     Rules
 	onBlocked func(vm string, to netip.AddrPort)
 	wake      chan struct{} // buffered
 
@@ -56,18 +56,18 @@ type follower struct {
 }
 
 // NewSharer calls onBlocked now and then while a guest tries to reach closed ports.
-func NewSharer(p Policy, onBlocked func(vm string, to netip.AddrPort)) *Sharer {
-	return &Sharer{policy: p, onBlocked: onBlocked, wake: make(chan struct{}, 1), guests: map[string]*follower{}, level: p.Limits.Rates}
+func NewSharer(p Rules, onBlocked func(vm string, to netip.AddrPort)) *Sharer {
+	return &Sharer{rules: p, onBlocked: onBlocked, wake: make(chan struct{}, 1), guests: map[string]*follower{}, level: p.Limits.Rates}
 }
 
 // FirstLimits returns the limits with which a guest of this owner starts; nil: none. s may be nil.
 func (s *Sharer) FirstLimits(owner string) *Limits {
-	if s == nil || !s.policy.IsStranger(owner) {
+	if s == nil || !s.rules.IsStranger(owner) {
 		return nil
 	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	return &Limits{s.level, s.policy.Limits.ClosedPorts}
+	return &Limits{s.level, s.rules.Limits.ClosedPorts}
 }
 
 // quietInterval is how soon guests learn of saved flows, and of a change of the operators.
@@ -99,7 +99,7 @@ func (s *Sharer) divide() (busy bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	for i, level := range s.level.fields() {
-		total := *s.policy.Limits.fields()[i]
+		total := *s.rules.Limits.fields()[i]
 		var wants []uint64
 		for _, f := range s.guests { // any order: Level sorts
 			want := f.want.fields()[i]
@@ -148,7 +148,7 @@ func (s *Sharer) Follow(ctx context.Context, c net.Conn, guest flowlog.Guest) er
 		since = time.Now()
 	}
 	if !greeting.Since.IsZero() { // it may have flows, also if its owner is no stranger any more
-		f.source = s.policy.Flows.Attach(f.run, guest, since)
+		f.source = s.rules.Flows.Attach(f.run, guest, since)
 	}
 	var writing sync.WaitGroup
 	writing.Go(func() { s.sendUpdates(ctx, c, f) })
@@ -197,7 +197,7 @@ func (s *Sharer) nextUpdate(f *follower) (u update) {
 	u.Limits = s.FirstLimits(f.guest.Owner)
 	f.mu.Lock()
 	if f.source == nil && u.Limits != nil {
-		f.source = s.policy.Flows.Attach(f.run, f.guest, time.Now())
+		f.source = s.rules.Flows.Attach(f.run, f.guest, time.Now())
 	}
 	if f.source != nil {
 		u.Saved = f.source.SavedMark()

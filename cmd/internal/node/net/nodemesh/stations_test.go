@@ -209,7 +209,7 @@ func TestGuestsAreStations(t *testing.T) {
 	if n := <-h.news; n == 0 {
 		t.Error("the guest was sent no statements")
 	}
-	// Once the guest's claim has its key, the guest gets the peers that the policy allows.
+	// Once the guest's claim has its key, the guest gets the peers that it may reach.
 	c := crdt.Claim{Instance: h.id, Owner: stmt.KeyOf(seedKey(9)), Slot: 0, Phase: crdt.ClaimRunning,
 		MeshKey: base64.StdEncoding.EncodeToString(h.guest[vm].Public[:])}
 	if err := h.state.SetClaims(context.Background(), []crdt.Claim{c}); err != nil {

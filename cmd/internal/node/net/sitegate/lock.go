@@ -37,7 +37,7 @@ type lock struct {
 	verifier *sitepass.Verifier // nil if value is none
 	hashing  chan struct{}
 
-	// turn has a token while a request is judged, and guards the fields below. So parallel guesses cannot
+	// turn has a token while a request is judged, and protects the fields below. So parallel guesses cannot
 	// overdraw a limit.
 	turn    chan struct{}
 	right   []byte // SHA-256 of the salt and the credentials, once a client has sent them

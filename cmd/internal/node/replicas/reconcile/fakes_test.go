@@ -36,8 +36,8 @@ type endpoint struct {
 	hub *hub
 	id  peer.ID
 
-	cut      bool // guarded by hub.mu
-	mute     bool // guarded by hub.mu: connections stay open but carry nothing
+	cut      bool // protected by hub.mu
+	mute     bool // protected by hub.mu: connections stay open but carry nothing
 	handlers map[string]func(context.Context, peer.ID, net.Conn)
 	topics   map[string]func(context.Context, peer.ID, []byte) bool
 	open     map[net.Conn]bool

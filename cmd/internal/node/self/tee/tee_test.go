@@ -75,7 +75,7 @@ func TestTheSimulatedChipAttestsTheLaunchAndOutlastsARestart(t *testing.T) {
 		a := offline(t, dir)
 		e, err := a.Attest(t.Context(), launch, guest)
 		w.Must(err)
-		facts, err := attest.VerifySNP(e, custody.PolicyOf(custody.NewGrant(1_800_000_000, true)),
+		facts, err := attest.VerifySNP(e, custody.ConditionsOf(custody.NewGrant(1_800_000_000, true)),
 			attest.Expected{Measurement: measurement, HostData: host.HostData, ReportData: custody.ReportData(guest.GuestKey)})
 		w.Must(err)
 		if !attest.IsSimulated(e) {

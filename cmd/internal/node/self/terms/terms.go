@@ -24,7 +24,7 @@ import (
 // Terms decides whose instances may run here, from --accept and the node's operators. An owner
 // who submits through the unix socket is an operator: the socket proves the uid.
 type Terms struct {
-	Policy   config.Accept // with its defaults filled in; read-only
+	Accept   config.Accept // with its defaults filled in; read-only
 	Refusals *refusals.List
 
 	cfg  Config
@@ -48,16 +48,16 @@ type Config struct {
 // New reads the operators and the refusals from the data directory.
 func New(c Config) (*Terms, error) {
 	path := filepath.Join(c.Settings.Data, "operators.json")
-	policy, err := config.ParseAccept(c.Settings.Accept)
+	accept, err := config.ParseAccept(c.Settings.Accept)
 	if err != nil {
 		return nil, api.Problemf(api.ExitUsage, "%v", err)
 	}
-	if policy.IsZero() {
-		policy.Operator, policy.Members = true, c.Identity.HasJoined()
+	if accept.IsZero() {
+		accept.Operator, accept.Members = true, c.Identity.HasJoined()
 	}
 	// The operator of a node that joined with a public ticket has asked for that network's members.
-	policy.Public = policy.Public || policy.Members && c.Identity.HasPublicTicket()
-	a := &Terms{cfg: c, Policy: policy, path: path}
+	accept.Public = accept.Public || accept.Members && c.Identity.HasPublicTicket()
+	a := &Terms{cfg: c, Accept: accept, path: path}
 	if err := jsonfile.ReadIfExists(path, &a.operators); err != nil {
 		return nil, fmt.Errorf("operators: %s: %w", path, err)
 	}
@@ -74,7 +74,7 @@ func New(c Config) (*Terms, error) {
 	return a, err
 }
 
-func (a *Terms) acceptsAll() bool { return a.Policy.Any || a.Policy.Public }
+func (a *Terms) acceptsAll() bool { return a.Accept.Any || a.Accept.Public }
 
 func (a *Terms) isPublicMember(owner stmt.Key) bool {
 	return a.cfg.View().Budget(owner) > 0
@@ -103,14 +103,14 @@ func (a *Terms) AddOperator(k stmt.Key) error {
 	return nil
 }
 
-// AcceptsInstancesOf applies the policy alone. It does not check that the network admits the owner.
+// AcceptsInstancesOf applies Accept alone. It does not check that the network admits the owner.
 func (a *Terms) AcceptsInstancesOf(owner stmt.Key) bool {
-	if a.acceptsAll() || a.Policy.Members && !a.isPublicMember(owner) || slices.Contains(a.Policy.Owners, owner) {
+	if a.acceptsAll() || a.Accept.Members && !a.isPublicMember(owner) || slices.Contains(a.Accept.Owners, owner) {
 		return true
 	}
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	return a.Policy.Operator && slices.Contains(a.operators, owner)
+	return a.Accept.Operator && slices.Contains(a.operators, owner)
 }
 
 // AcceptsPacksOf also accepts the node's operators, who ship to other nodes through this one.
@@ -137,18 +137,18 @@ func (a *Terms) Operators() []stmt.Key {
 	return slices.Clone(a.operators)
 }
 
-// AcceptLabel returns the value of the label that publishes the policy to other nodes.
+// AcceptLabel returns the value of the label that publishes Accept to other nodes.
 func (a *Terms) AcceptLabel() string {
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	owners := slices.Clone(a.Policy.Owners)
-	if a.Policy.Operator {
+	owners := slices.Clone(a.Accept.Owners)
+	if a.Accept.Operator {
 		owners = append(owners, a.operators...)
 	}
-	if a.Policy.Members && !a.acceptsAll() && a.cfg.View().Public() {
+	if a.Accept.Members && !a.acceptsAll() && a.cfg.View().Public() {
 		return nodelabel.AcceptInvitedOf(owners)
 	}
-	return nodelabel.AcceptOf(a.Policy.Any || a.Policy.Members, owners)
+	return nodelabel.AcceptOf(a.Accept.Any || a.Accept.Members, owners)
 }
 
 // IsOperator reports whether the configuration, a statement on the unix socket, or the root key has

@@ -11,7 +11,7 @@ import (
 func TestOperatorsPacksAreAccepted(t *testing.T) {
 	mine, other, stranger := stmt.KeyOf(nodetest.NewKey(t)), stmt.KeyOf(nodetest.NewKey(t)), stmt.KeyOf(nodetest.NewKey(t))
 	a := &Terms{operators: []stmt.Key{mine}}
-	a.Policy.Owners = []stmt.Key{other}
+	a.Accept.Owners = []stmt.Key{other}
 	for _, tt := range []struct {
 		name          string
 		owner         stmt.Key

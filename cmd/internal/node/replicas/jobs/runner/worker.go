@@ -33,7 +33,7 @@ type worker struct {
 	starting     atomic.Value           // the ID of the run in startRun, or ""
 	reportedLate time.Time              // used only by visitJobs
 
-	turn        sync.Mutex // held during a step; guards the rest
+	turn        sync.Mutex // held during a step; protects the rest
 	situation   string     // at the last exchange
 	exchanged   time.Time
 	notBefore   time.Time // of the next run, after a withdrawal

@@ -23,8 +23,8 @@ func levelsOf(version uint64) Levels {
 	return Levels{Boot: p.BlSpl, TEE: p.TeeSpl, SNP: p.SnpSpl, Microcode: p.UcodeSpl}
 }
 
-// Policy says which processors are trusted. The zero Policy trusts none.
-type Policy struct {
+// Conditions say which processors are trusted. The zero Conditions trust none.
+type Conditions struct {
 	// Simulated also accepts evidence of the simulated processor, which anybody can forge.
 	Simulated bool
 	// Firmware has the lowest levels by family: "Genoa" or "Milan". Other families are refused. It
