@@ -105,7 +105,7 @@ func (k *checker) checkByDefaults(e custody.Evidence, got custody.Verified) erro
 	if want.Measurement, err = boot.Measurement(); err != nil {
 		return err
 	}
-	_, err = attest.VerifySNP(e.Hardware(), attest.Policy{Firmware: attest.DefaultFirmware(), Time: k.want.Now.Unix(), Roots: k.want.Vendor}, want)
+	_, err = attest.VerifySNP(e.Hardware(), attest.Conditions{Firmware: attest.DefaultFirmware(), Time: k.want.Now.Unix(), Roots: k.want.Vendor}, want)
 	return err
 }
 

@@ -63,7 +63,7 @@ func benchNeighbour(ctx context.Context, e *env) (out map[string]float64, err er
 	}
 	var lifted atomic.Bool
 	cfg := vmhost.Config{Dir: filepath.Join(e.Dir, "vms"), Templates: "off", Egress: []netip.Prefix{netip.MustParsePrefix("192.0.2.2/32")},
-		Strangers: &vmhost.StrangerPolicy{Limits: vmhost.Limits{Rates: vmhost.Rates{SendSpeed: neighbourSendLimit, DiskSpeed: neighbourDiskLimit}},
+		Strangers: &vmhost.StrangerRules{Limits: vmhost.Limits{Rates: vmhost.Rates{SendSpeed: neighbourSendLimit, DiskSpeed: neighbourDiskLimit}},
 			IsStranger: func(string) bool { return !lifted.Load() }, Flows: flows}}
 	err = withManagerOf(ctx, e, cfg, func(ctx context.Context, m *vmhost.Manager) error {
 		if _, err := m.ReadUsage(ctx); err != nil { // only later runs are measured

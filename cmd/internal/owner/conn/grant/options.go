@@ -202,7 +202,7 @@ func AcceptSameProcessors(a, b *appspec.Grant) bool {
 // JudgeProcessor returns why g refuses the processor that has signed the report in e, or nil. isKnown is false if e
 // has no genuine report. The report may be any guest's, so the verdict must never release a key.
 func JudgeProcessor(g *appspec.Grant, e custody.Endorsement) (isKnown bool, refusal error) {
-	policy := custody.PolicyOf(g)
+	policy := custody.ConditionsOf(g)
 	recorded, err := attest.InspectSNP(e.Hardware(), policy)
 	if err != nil {
 		return false, nil

@@ -61,7 +61,7 @@ func addField(r *chain.Report, name string, value []byte) {
 
 func checkSNP(r *chain.Report, data []byte, now time.Time) {
 	e := attest.Evidence{Report: data[:attest.ReportSize], Certificates: splitCertificates(data[attest.ReportSize:])}
-	policy := attest.Policy{Simulated: true, Time: now.Unix(), Firmware: attest.DefaultFirmware()}
+	policy := attest.Conditions{Simulated: true, Time: now.Unix(), Firmware: attest.DefaultFirmware()}
 	got, err := attest.InspectSNP(e, policy)
 	if err != nil {
 		r.Add(chain.KindEvidence, chain.Failed, "SEV-SNP: %v", err)
@@ -69,7 +69,7 @@ func checkSNP(r *chain.Report, data []byte, now time.Time) {
 	}
 	genuine := fmt.Sprintf("an AMD %s (%v) has signed this SEV-SNP report", got.Family, got.Levels)
 	// With the family allowed, the error names a fault of the guest, which matters more.
-	_, exposed := attest.VerifySNP(e, attest.Policy{Simulated: true, Time: now.Unix(), Firmware: map[string]attest.Levels{got.Family: {}}}, got.Expected)
+	_, exposed := attest.VerifySNP(e, attest.Conditions{Simulated: true, Time: now.Unix(), Firmware: map[string]attest.Levels{got.Family: {}}}, got.Expected)
 	_, outdated := attest.VerifySNP(e, policy, got.Expected)
 	switch {
 	case got.Simulated:
