@@ -136,7 +136,9 @@ func waitForDisks(sys string, least int, limit time.Duration) (map[string]string
 		if err != nil {
 			return nil, err
 		}
-		if layers := layerSerials(found); found[guestwire.DiskSerial] != "" && len(layers) > 0 && strings.HasPrefix(layers[0], guestwire.LayerSerial(0)) && len(found) >= want {
+		layers := layerSerials(found)
+		hasFirstLayer := len(layers) > 0 && strings.HasPrefix(layers[0], guestwire.LayerSerial(0))
+		if found[guestwire.DiskSerial] != "" && hasFirstLayer && len(found) >= want {
 			return found, nil
 		}
 		if time.Now().After(deadline) {

@@ -56,7 +56,8 @@ func (d *diagnoser) explainExit(end runResult) (codes.Code, string) {
 		return "", ""
 	}
 	const notExecutable, notFound = 126, 127
-	if text := diagnose.ExplainScriptFailure(end.cmd); text != "" && (end.code == notExecutable || end.code == notFound || strings.Contains(text, "line endings")) {
+	neverRan := end.code == notExecutable || end.code == notFound
+	if text := diagnose.ExplainScriptFailure(end.cmd); text != "" && (neverRan || strings.Contains(text, "line endings")) {
 		return codes.CouldNotStart, "entrypoint could not start: " + text
 	}
 	total := uint64(0)

@@ -294,10 +294,11 @@ func parseOffer(data []byte, want vmspec.VM, accel string) (o offer, err error) 
 		return o, livemove.Impossible.Because("the two nodes run different versions of formd")
 	}
 	own, sizes := offerOf(want, o.Machine), o.Machine.Disks
+	hasFittingDisks := sizes[logged.Root] >= vmspec.MinDisk && sizes[logged.Volumes] >= 0 && (sizes[logged.Volumes] > 0) == (want.VolumeBytes > 0)
 	switch {
 	case o.Incarnation != own.Incarnation || o.Restart != own.Restart || !slices.Equal(o.Lowers, own.Lowers):
 		err = livemove.Impossible.Because("its VM does not run the instance's present release")
-	case o.VCPU != own.VCPU || o.MemoryBytes != own.MemoryBytes || sizes[logged.Root] < vmspec.MinDisk || sizes[logged.Volumes] < 0 || (sizes[logged.Volumes] > 0) != (want.VolumeBytes > 0):
+	case o.VCPU != own.VCPU || o.MemoryBytes != own.MemoryBytes || !hasFittingDisks:
 		err = livemove.Impossible.Because("its VM does not have the instance's present size")
 	case o.Machine.Accel != accel:
 		err = livemove.Impossible.Because("only one of the two nodes has KVM")

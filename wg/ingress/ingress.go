@@ -241,7 +241,8 @@ func (g *Ingress) Set(d Desired) {
 // buildService finds or creates the backends of s, and notes in kept whether their hosts are alive.
 // The caller holds g.mu.
 func (g *Ingress) buildService(s Service, network string, kept map[backendKey]bool) *service {
-	out := &service{sticky: s.Sticky && network == "tcp", tags: map[string]*backend{}, owner: s.Owner, instance: s.Instance, changing: s.Changing, replaced: g.replaced}
+	isSticky := s.Sticky && network == "tcp"
+	out := &service{sticky: isSticky, tags: map[string]*backend{}, owner: s.Owner, instance: s.Instance, changing: s.Changing, replaced: g.replaced}
 	out.redirect, out.preferHTTPS, out.sleeps = s.Redirect, s.PreferHTTPS, s.Sleeps
 	for _, r := range s.Replicas {
 		k := backendKey{r.ID, network, s.Port}

@@ -204,7 +204,8 @@ func (v *Verifier) Parties() []reach.Party {
 
 // Own returns the node's claim for this guest, if there is one.
 func (v *Verifier) Own() (crdt.Claim, bool) {
-	return lists.Find(v.currentView().Claims(v.pin.Instance), func(c crdt.Claim) bool { return c.Node == v.pin.Node && c.Slot == v.pin.Slot && c.Owner == v.pin.Owner })
+	isOwn := func(c crdt.Claim) bool { return c.Node == v.pin.Node && c.Slot == v.pin.Slot && c.Owner == v.pin.Owner }
+	return lists.Find(v.currentView().Claims(v.pin.Instance), isOwn)
 }
 
 func (v *Verifier) currentView() roundView {

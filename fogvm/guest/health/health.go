@@ -47,7 +47,8 @@ type Check struct {
 // it returns nil, and the application is ready after settleTime. run executes a command, and
 // checkPort tests whether clients can reach the application on a port.
 func NewCheck(cfg guestwire.Config, run func(ctx context.Context, argv []string) error, serves func(ctx context.Context, port int) error) (*Check, error) {
-	c := &Check{interval: defaultInterval, timeout: defaultTimeout, retries: defaultRetries, light: cfg.Health == nil || cfg.Health.Kind != guestwire.HealthCommand}
+	isLight := cfg.Health == nil || cfg.Health.Kind != guestwire.HealthCommand
+	c := &Check{interval: defaultInterval, timeout: defaultTimeout, retries: defaultRetries, light: isLight}
 	if h := cfg.Health; h != nil {
 		if h.IntervalSeconds > 0 {
 			c.interval = time.Duration(h.IntervalSeconds) * time.Second

@@ -107,7 +107,9 @@ func (f files) findMove(next places, s Setup) (*MoveError, error) {
 	if hidden, err := f.findHidden(s); hidden != "" || err != nil {
 		return &MoveError{From: hidden}, err
 	}
-	if from, to := f.Places.Workdir, next.Workdir; isWithin(from, f.Mounted) && isWithin(from, s.Mounted) && !isWithin(from, s.Merged) && !isWithin(to, s.Mounted) {
+	from, to := f.Places.Workdir, next.Workdir
+	ranInVolume := isWithin(from, f.Mounted) && isWithin(from, s.Mounted) && !isWithin(from, s.Merged)
+	if ranInVolume && !isWithin(to, s.Mounted) {
 		// The app has run in a volume, which this package cannot read.
 		if copied, err := f.findNewestData(to, s.Mounted, true); copied.IsZero() || err != nil {
 			return &MoveError{From: from, To: to}, err

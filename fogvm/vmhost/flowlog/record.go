@@ -129,7 +129,12 @@ func parseRecord(line []byte, wanted func(from, to int64) bool) (r record, err e
 	if errFrom != nil || errTo != nil {
 		return record{}, errDamaged
 	}
-	if wanted(r.from, r.to) && (json.Unmarshal(fields[2], &r) != nil || len(r.Flows)%flowSize != 0 || len(r.Flows6)%flowSize6 != 0 || r.Summary != nil && !r.Summary.isValid()) {
+	if !wanted(r.from, r.to) {
+		return r, nil
+	}
+	err = json.Unmarshal(fields[2], &r)
+	hasWholeFlows := len(r.Flows)%flowSize == 0 && len(r.Flows6)%flowSize6 == 0
+	if err != nil || !hasWholeFlows || r.Summary != nil && !r.Summary.isValid() {
 		return record{}, errDamaged
 	}
 	return r, nil

@@ -69,7 +69,9 @@ func (k *keeper) launchVM(r keeperwire.Request) (reply keeperwire.Reply, files [
 	v := &k.vm
 	v.mu.Lock()
 	defer v.mu.Unlock()
-	if v.isClosed || k.qemuPID() != 0 || r.FromTemplate && v.from == nil || r.Wakes != nil && (r.FromTemplate || !movewire.MachinePattern.MatchString(r.Wakes.Type)) {
+	lacksTemplate := r.FromTemplate && v.from == nil
+	isInvalidWake := r.Wakes != nil && (r.FromTemplate || !movewire.MachinePattern.MatchString(r.Wakes.Type))
+	if v.isClosed || k.qemuPID() != 0 || lacksTemplate || isInvalidWake {
 		return reply, nil, errRefused(r)
 	}
 	if !r.FromTemplate && v.from != nil {

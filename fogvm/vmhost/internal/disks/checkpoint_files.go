@@ -265,7 +265,8 @@ func removeEmptyCheckpoints(volumes string) error {
 		for p := range partCount {
 			files, err := changesIn(dir, p)
 			errs = append(errs, err)
-			empty = empty && err == nil && len(files) == 0 && !exists(filepath.Join(dir, wholeFiles[p])) && !exists(filepath.Join(dir, damageFiles[p])) && !note.isCutOff(dir, p)
+			hasFiles := len(files) > 0 || exists(filepath.Join(dir, wholeFiles[p])) || exists(filepath.Join(dir, damageFiles[p]))
+			empty = empty && err == nil && !hasFiles && !note.isCutOff(dir, p)
 		}
 		if empty {
 			errs = append(errs, os.RemoveAll(dir))

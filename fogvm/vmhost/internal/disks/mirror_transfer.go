@@ -31,8 +31,10 @@ type offer struct {
 }
 
 func (o offer) check() error {
-	if !checkpointName.MatchString(o.Name) || !slices.Contains([]string{"", AutoPeriodic, AutoRelease}, o.Auto) ||
-		len(o.ReplacedBy) > 63 || len(o.Pack) > 256 || clip.Printable(o.Pack) != o.Pack || o.Sizes == [partCount]uint64{} || slices.Max(o.Sizes[:]) > maxMirroredBytes {
+	hasValidNames := checkpointName.MatchString(o.Name) && slices.Contains([]string{"", AutoPeriodic, AutoRelease}, o.Auto) && len(o.ReplacedBy) <= 63
+	hasValidPack := len(o.Pack) <= 256 && clip.Printable(o.Pack) == o.Pack
+	hasValidSizes := o.Sizes != [partCount]uint64{} && slices.Max(o.Sizes[:]) <= maxMirroredBytes
+	if !hasValidNames || !hasValidPack || !hasValidSizes {
 		return errBadMirror
 	}
 	return nil

@@ -30,7 +30,8 @@ func meshDatagram(frame []byte) (b []byte, to netip.AddrPort, ok bool) {
 		return nil, to, false
 	}
 	udp := header.UDP(ip.Payload())
-	if len(udp) < header.UDPMinimumSize || len(udp) > header.UDPMinimumSize+maxLargeDatagram || int(udp.Length()) != len(udp) || udp.SourcePort() != guestwire.MeshPort || udp.DestinationPort() == 0 {
+	hasValidSize := len(udp) >= header.UDPMinimumSize && len(udp) <= header.UDPMinimumSize+maxLargeDatagram && int(udp.Length()) == len(udp)
+	if !hasValidSize || udp.SourcePort() != guestwire.MeshPort || udp.DestinationPort() == 0 {
 		return nil, to, false
 	}
 	b = udp.Payload()

@@ -204,6 +204,7 @@ func (s *shim) bootOnce(ctx context.Context) (again bool, reason error) {
 	m.agent.Close()
 	parts.Wait()
 	m.close()
+	hasShutDown := m.shutdownReason() == "guest-shutdown" && m.killReason() == ""
 	switch {
 	case asked:
 		return false, nil
@@ -237,7 +238,7 @@ func (s *shim) bootOnce(ctx context.Context) (again bool, reason error) {
 		return reason == nil, reason
 	case rebooted, m.shutdownReason() == "guest-reset" && agentSeen && !showsKernelPanic(consoleTail.String()):
 		return true, nil
-	case s.spec.VM.MayPowerOff && wasReady && m.shutdownReason() == "guest-shutdown" && m.killReason() == "" && vmlog.LastLine(consoleTail.String(), "level=ERROR") == "":
+	case s.spec.VM.MayPowerOff && wasReady && hasShutDown && vmlog.LastLine(consoleTail.String(), "level=ERROR") == "":
 		return false, shimwire.ErrSwitchedOff(s.spec.VM) // an agent that gives up logs an error first
 	}
 	return false, exitReason(m, exit, consoleTail.String())

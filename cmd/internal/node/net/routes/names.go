@@ -175,6 +175,7 @@ func (b *builder) serveName(c claim) {
 }
 
 func (b *builder) noteName(c claim, state, reason string) {
-	site := api.Site{Host: c.rule.Host, Path: c.rule.Path, Own: c.isOwn, State: state, Reason: reason, NeedsProof: c.isOwn && !c.isOperators || state == api.SiteUnproven, TakenByOwner: c.isRival}
+	needsProof := c.isOwn && !c.isOperators || state == api.SiteUnproven
+	site := api.Site{Host: c.rule.Host, Path: c.rule.Path, Own: c.isOwn, State: state, Reason: reason, NeedsProof: needsProof, TakenByOwner: c.isRival}
 	b.out.Names[c.spec.ID] = append(b.out.Names[c.spec.ID], site)
 }

@@ -198,7 +198,8 @@ func specChanges(was, is appspec.Spec) string {
 		changed(was.Restores[slot].ID != is.Restores[slot].ID, "restore of replica %d requested", slot)
 	}
 	changed(len(was.HeldFor) > 0 && len(is.HeldFor) == 0, "its app may start")
-	changed(was.Replicate != is.Replicate || was.Copies != is.Copies, "REPLICATE %s", storerun.Replication{Mode: cmp.Or(is.Replicate, appspec.ReplicateOff), Copies: is.Copies})
+	hasOtherCopies := was.Replicate != is.Replicate || was.Copies != is.Copies
+	changed(hasOtherCopies, "REPLICATE %s", storerun.Replication{Mode: cmp.Or(is.Replicate, appspec.ReplicateOff), Copies: is.Copies})
 	for _, slot := range slices.Sorted(maps.Keys(is.Moves)) {
 		changed(was.Moves[slot] != is.Moves[slot], "move of replica %d requested", slot)
 	}

@@ -79,7 +79,9 @@ func (o *Service) checkNotRemoved() error {
 	if o.cfg.State == nil || o.cfg.Identity.IsOpenNetwork() {
 		return nil
 	}
-	if v := o.cfg.State.View(); v.IsMember(o.cfg.Identity.NodeKey(), stmt.RoleNode) || o.cfg.State.Revocation(o.cfg.Identity.NodeKey(), o.cfg.Identity.Admission) == nil {
+	self := o.cfg.Identity.NodeKey()
+	isMember := o.cfg.State.View().IsMember(self, stmt.RoleNode)
+	if isMember || o.cfg.State.Revocation(self, o.cfg.Identity.Admission) == nil {
 		return nil
 	}
 	return api.Problemf(api.ExitNotAllowed, "this node was removed from its network and cannot admit anybody").
