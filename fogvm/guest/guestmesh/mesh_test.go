@@ -147,8 +147,15 @@ func TestJoin(t *testing.T) {
 	if m := b.sendRound(w.host.MeshStatements(pub("olga"))); m.Peers != 2 || m.Refused != 0 || m.Problem != "" {
 		t.Fatalf("%+v", m)
 	}
+	// lineOfTwo adds the addresses that the replica has besides those of its slot.
+	lineOfTwo := func(ofSlot ...netip.Addr) string {
+		own := append(slices.Clone(two), 's')
+		all := append(ofSlot, space.Candidate4(own, 0), space.Address6(own))
+		slices.SortFunc(all, netip.Addr.Compare)
+		return fmt.Sprintf("%s %v at 198.18.0.7:51820\n", encodeKey(meshKey("guest-two"))[:6], all)
+	}
 	lines := []string{
-		fmt.Sprintf("%s [%s %s] at 198.18.0.7:51820\n", encodeKey(meshKey("guest-two"))[:6], space.Candidate4(two, 1), space.Address6(two)),
+		lineOfTwo(space.Candidate4(two, 1), space.Address6(two)),
 		fmt.Sprintf("%s [%s %s]\n", encodeKey(meshKey("laptop"))[:6], space.Candidate4(laptop, 0), space.Address6(laptop)),
 	}
 	slices.Sort(lines)
@@ -159,8 +166,7 @@ func TestJoin(t *testing.T) {
 	// A claimed address that is not one of the replica's candidates is ignored.
 	w.claim("two", crdt.Claim{Slot: 1, MeshKey: encodeKey(meshKey("guest-two")), Address: space.Candidate4(me, 0).String()})
 	b.sendRound(w.host.MeshStatements(pub("olga")))
-	lines[slices.IndexFunc(lines, func(l string) bool { return strings.Contains(l, "198.18") })] =
-		fmt.Sprintf("%s [%s] at 198.18.0.7:51820\n", encodeKey(meshKey("guest-two"))[:6], space.Address6(two))
+	lines[slices.IndexFunc(lines, func(l string) bool { return strings.Contains(l, "198.18") })] = lineOfTwo(space.Address6(two))
 	b.awaitDeviceState(strings.Join(lines, ""))
 	if len(b.problems) > 0 {
 		t.Errorf("problems %q", b.problems)
