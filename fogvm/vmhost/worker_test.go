@@ -13,6 +13,8 @@ import (
 	"testing"
 	"time"
 
+	"golang.org/x/sys/unix"
+
 	"github.com/formthefog/formation/fogvm/guestwire"
 	"github.com/formthefog/formation/fogvm/vmhost/internal/rundir"
 	"github.com/formthefog/formation/fogvm/vmhost/internal/shimwire"
@@ -124,7 +126,9 @@ func TestUnreadableDefinitionKeepsTheDisk(t *testing.T) {
 			if data, err := os.ReadFile(disk); !strings.HasPrefix(string(data), "precious") {
 				t.Fatalf("disk: %.20q, %v", data, err)
 			}
-			must(t, errors.Join(os.RemoveAll(definition), os.WriteFile(definition, saved, 0o600)))
+			must(t, os.WriteFile(definition+".mended", saved, 0o600))
+			// The definition must not be missing for a moment, because the worker would set the disk aside.
+			must(t, unix.Renameat2(unix.AT_FDCWD, definition+".mended", unix.AT_FDCWD, definition, unix.RENAME_EXCHANGE))
 			m.await(t, r, "web-0", "ready", ready)
 			if data, err := os.ReadFile(disk); !strings.HasPrefix(string(data), "precious") {
 				t.Errorf("disk: %.20q, %v", data, err)
