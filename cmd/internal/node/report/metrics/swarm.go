@@ -14,7 +14,7 @@ var swarmMetrics = map[string]metricHelp{
 	"instances":                    {"Instances, by status.", []string{"status"}},
 	"vms":                          {"VMs on this node, by phase.", []string{"phase"}},
 	"vms_paused":                   {"VMs on this node that are paused because they have no lease.", nil},
-	"leases_held":                  {"Leases of leased instances that this node holds.", nil},
+	"leases_held":                  {"Leases that this node holds, for instances with PARTITION fence.", nil},
 	"lease_requests_total":         {"Lease requests that this node has answered as a voter, including its own.", []string{"result"}},
 	"lease_renewals_failed_total":  {"Lease renewals that a majority of the voters did not grant.", nil},
 	"statements_held":              {"Signed statements that this node stores.", nil},
