@@ -71,8 +71,6 @@ func (p *planner) tryBeside(s *appspec.Spec, claims []crdt.Claim, c crdt.Claim, 
 		return false
 	case slices.ContainsFunc(claims, func(o crdt.Claim) bool { return o.Slot != c.Slot && o.Ready && !p.World.isDead(o.Node) }):
 		return false // another replica serves meanwhile
-	case !p.World.peersAcceptNext(s, c):
-		return false
 	}
 	id, need := nextID(appspec.VMID(c.Instance, c.Slot)), place.Room(*s)
 	if vm.Next == nil {
@@ -91,20 +89,6 @@ func (p *planner) tryBeside(s *appspec.Spec, claims []crdt.Claim, c crdt.Claim, 
 	}
 	if before == (crdt.Resources{}) {
 		p.ownUsage = addResources(p.ownUsage, need)
-	}
-	return true
-}
-
-// peersAcceptNext reports whether the next VM of a replica could reach its owner's other replicas.
-// Guests learned of next VMs in the version that brought Claim.Follows.
-func (w World) peersAcceptNext(s *appspec.Spec, own crdt.Claim) bool {
-	for i := range w.Instances {
-		if o := &w.Instances[i]; o.Owner == s.Owner && slices.ContainsFunc(w.Claims[o.ID], func(c crdt.Claim) bool {
-			runs := c.Phase != crdt.ClaimStopped && c.Phase != crdt.ClaimFailed
-			return runs && c.MeshKey != "" && !c.Follows && !w.isDead(c.Node) && (o.ID != s.ID || c.Node != own.Node)
-		}) {
-			return false
-		}
 	}
 	return true
 }

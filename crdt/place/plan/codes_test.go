@@ -16,7 +16,7 @@ func TestStatusFollowsCodesNotTexts(t *testing.T) {
 		want codes.Code
 	}{
 		{codes.ChangeRefused, "no room for that", Failure, codes.ChangeRefused},
-		{"", reasonChangeRefused + "no room", Failure, codes.ChangeRefused}, // from an older node
+		{"", reasonChangeRefused + "no room", Failure, codes.ChangeRefused}, // the text implies the code
 		{codes.Other, reasonChangeRefused + "says the app", Pending, codes.AwaitsRollout},
 	} {
 		w, s := world3()
@@ -30,7 +30,7 @@ func TestStatusFollowsCodesNotTexts(t *testing.T) {
 	}
 }
 
-// Older nodes pass on only these texts.
+// A claim with one of these texts omits its code.
 func TestTextsOfClaimsImplyTheirCodes(t *testing.T) {
 	for code, texts := range map[codes.Code][]string{
 		codes.HandsOver: {reasonHandsOver}, codes.Stopping: {reasonStopping}, codes.ChangeRefused: {reasonChangeRefused + reasonNoMemory},

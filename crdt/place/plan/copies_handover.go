@@ -186,8 +186,6 @@ func (p *planner) targetRefusal(s *appspec.Spec, d copiedSlot, k stmt.Key) strin
 		return why
 	}
 	switch n := p.World.nodeRecord(k); {
-	case !keepsCopies(n):
-		return "runs an older version of formd"
 	case n.Draining:
 		return "is draining"
 	case n.Labels[nodelabel.Leaving] == nodelabel.LeavingNow:

@@ -352,8 +352,6 @@ func (w World) MoveOf(s *appspec.Spec, slot int) (state MoveState, failure strin
 		holders = claims[at : at+1] // the move had ended before that node died
 	}
 	switch {
-	case len(holders) > 0 && !keepsCopies(w.nodeRecord(holders[0].Node)):
-		return MoveFailed, w.nodeName(holders[0].Node) + " runs an older version of formd"
 	case len(holders) == 0 || holders[0].Move.ID != move.ID:
 		return MovePending, ""
 	case holders[0].Move.Failed != "":

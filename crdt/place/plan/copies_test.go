@@ -30,7 +30,7 @@ func TestChoiceOfStandbysAndVoters(t *testing.T) {
 		{"five copies", 5, func(c *copySwarm) { c.spec.Copies = 5 }, " standbys=2345 voters=12345"},
 		{"five copies on four nodes", 4, func(c *copySwarm) { c.spec.Copies = 5 }, " standbys=234 voters=123"},
 		{"a node without capacity only votes", 3, func(c *copySwarm) { c.node(2).Total = crdt.Resources{} }, " standbys=3 voters=123"},
-		{"an older node has no part", 3, func(c *copySwarm) { c.node(2).Labels = nil }, " standbys=3"},
+		{"a node that keeps no copies has no part", 3, func(c *copySwarm) { c.node(2).Labels = nil }, " standbys=3"},
 		{"a foreign node has no part", 3, func(c *copySwarm) { c.spec.Operators = c.keys(1, 3) }, " standbys=3"},
 		{"not a dead or draining node", 5, func(c *copySwarm) { c.kill(2); c.node(3).Draining = true }, " standbys=45 voters=145"},
 		{"another failure domain first", 4, func(c *copySwarm) {

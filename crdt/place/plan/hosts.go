@@ -7,7 +7,6 @@ import (
 
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/appspec"
-	"github.com/formthefog/formation/crdt/nodelabel"
 	"github.com/formthefog/formation/crdt/place"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/internal/codes"
@@ -52,15 +51,12 @@ func believedCandidate(s *appspec.Spec, n *crdt.Node) place.Candidate {
 
 // mayAttract reports whether a running replica may move from one node to another because of the ranking.
 // Without a vouch, that needs a private network, whose tickets go to known people, and nodes that claim
-// about the same size. An older node believes every size, and would pull the replica back.
+// about the same size.
 func (w World) mayAttract(s *appspec.Spec, to, from *crdt.Node) bool {
-	a, b := place.Weight(to.Total), place.Weight(from.Total)
-	switch {
-	case from.Labels[nodelabel.Hosts] != nodelabel.HostsNamed && to.Labels[nodelabel.Hosts] == nodelabel.HostsNamed && a != b:
-		return false
-	case !believedCandidate(s, to).Unvouched:
+	if !believedCandidate(s, to).Unvouched {
 		return true
 	}
+	a, b := place.Weight(to.Total), place.Weight(from.Total)
 	return !w.AmongStrangers && a <= 2*b && b <= 2*a
 }
 

@@ -19,19 +19,19 @@ func signedBefore() appspec.Spec {
 	}
 }
 
-// An older form signs specs without a disk name. Their VMs must keep the names and tokens that the
-// older formd gave them. Otherwise an upgrade of formd would replace every disk or reboot every VM.
-func TestNamesOfOlderVersionsStay(t *testing.T) {
+// A stored spec may lack a disk name. Its VMs must keep the names and tokens that are stored
+// with them. Otherwise an upgrade of formd would replace every disk or reboot every VM.
+func TestStoredNamesAndTokensStay(t *testing.T) {
 	s := signedBefore()
 	if got, want := appspec.Incarnation(&s, s.Pack), "iektxac454gonb35"; got != want {
 		t.Errorf("incarnation %q, was %q", got, want)
 	}
 	if got, want := RestartToken(&s), uint64(3555384802388642722); got != want {
-		t.Errorf("the restart token is %d, but older versions computed %d", got, want)
+		t.Errorf("the restart token is %d, but stored VMs have %d", got, want)
 	}
 	s.Partition = appspec.PartitionFence
 	if got, want := RestartToken(&s), uint64(16127570937677171844); got != want {
-		t.Errorf("the restart token of a fenced instance is %d, but older versions computed %d", got, want)
+		t.Errorf("the restart token of a fenced instance is %d, but stored VMs have %d", got, want)
 	}
 }
 
@@ -59,7 +59,7 @@ func TestOwnerNamesTheDisk(t *testing.T) {
 	next.Recreate++ // by a version of form that does not know names
 	fresh := appspec.Incarnation(&next, next.Pack)
 	if fresh == present {
-		t.Fatal("raising Recreate, as an older form does, did not give a new disk name")
+		t.Fatal("raising Recreate, without a new disk name, did not give a new disk name")
 	}
 	next.Recreate++
 	if again := appspec.Incarnation(&next, next.Pack); again == present || again == fresh {

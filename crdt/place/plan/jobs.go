@@ -6,14 +6,13 @@ import (
 
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/appspec"
-	"github.com/formthefog/formation/crdt/nodelabel"
 	"github.com/formthefog/formation/crdt/stmt"
 )
 
 // jobWitnesses is how many of an instance's best nodes remember its runs, even without a replica.
 const jobWitnesses = 3
 
-// JobRoles says which nodes take part in the jobs of an instance. It lists only nodes that run jobs.
+// JobRoles says which nodes take part in the jobs of an instance.
 type JobRoles struct {
 	// Leader is the claim whose replica runs the jobs: the ready one with the lowest slot, or else the
 	// lowest slot. Its Node is zero if no live node has a claim.
@@ -27,12 +26,8 @@ type JobRoles struct {
 
 // JobRoles returns the roles in the jobs of s. All nodes with this view agree.
 func (w World) JobRoles(s *appspec.Spec) (r JobRoles) {
-	runsJobs := func(k stmt.Key) bool {
-		n := w.nodeRecord(k)
-		return n != nil && n.Labels[nodelabel.Jobs] == nodelabel.JobsRun
-	}
 	add := func(k stmt.Key) {
-		if runsJobs(k) && !w.isDead(k) && !slices.Contains(r.Witnesses, k) {
+		if !w.isAbsent(k) && !slices.Contains(r.Witnesses, k) {
 			r.Witnesses = append(r.Witnesses, k)
 		}
 	}
@@ -42,20 +37,20 @@ func (w World) JobRoles(s *appspec.Spec) (r JobRoles) {
 	for _, c := range claims {
 		add(c.Node)
 		isBetter := r.Leader.Node.IsZero() || c.Ready && !r.Leader.Ready
-		if isBetter && c.Slot < s.Replicas && runsJobs(c.Node) && !w.isDead(c.Node) {
+		if isBetter && c.Slot < s.Replicas && !w.isAbsent(c.Node) {
 			r.Leader = c
 		}
 	}
 	for _, c := range w.Copies[s.ID] {
 		add(c.Node)
 	}
-	for _, i := range firstN(w.rankedNodes(s, func(n *crdt.Node) bool { return !w.isDead(n.Key) && runsJobs(n.Key) }), jobWitnesses) {
+	for _, i := range firstN(w.rankedNodes(s, func(n *crdt.Node) bool { return !w.isDead(n.Key) }), jobWitnesses) {
 		add(w.Nodes[i].Key)
 	}
 	if countsVoters(s) {
 		for _, k := range s.Voters {
 			add(k)
-			if runsJobs(k) {
+			if w.nodeRecord(k) != nil {
 				r.Voters = append(r.Voters, k)
 			}
 		}

@@ -145,10 +145,10 @@ func (c *cluster) awaitSuccessor(id string, former int) int {
 	return former
 }
 
-// All hosts lose power and boot into this version. An older version wrote the serving node's claim,
+// All hosts lose power and boot again. The serving node's stored claim is not settled,
 // so its generation is even, as for a node without data. The former host, which was away all that
 // time, must not take the replica back.
-func TestServingNodeKeepsReplicaAcrossUpgrade(t *testing.T) {
+func TestServingNodeKeepsReplicaAcrossAPowerCut(t *testing.T) {
 	for _, contract := range []string{appspec.PartitionFence, appspec.PartitionStopMinority} {
 		w, s := world3()
 		s.Replicas, s.Partition, s.Voters = 1, contract, []stmt.Key{{1}, {2}, {3}}

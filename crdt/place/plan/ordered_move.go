@@ -113,14 +113,14 @@ func (p *planner) claimOrderedMove(s *appspec.Spec, claims []crdt.Claim, busy bo
 }
 
 // unclaimedMove returns the move of a slot without copies, and the holder's claim, if the move awaits a
-// new claim. An older holder could not report a failure, so its replica does not move.
+// new claim.
 func (w World) unclaimedMove(s *appspec.Spec, claims []crdt.Claim, slot int) (move appspec.Move, from crdt.Claim, ok bool) {
 	move, ordered := s.Moves[slot]
 	if !ordered || s.HasCopies() || slices.ContainsFunc(claims, func(c crdt.Claim) bool { return c.Slot == slot && c.Move.ID == move.ID }) {
 		return move, from, false
 	}
 	holders := w.slotHolders(s, claims, slot)
-	if len(holders) == 0 || !keepsCopies(w.nodeRecord(holders[0].Node)) {
+	if len(holders) == 0 {
 		return move, from, false
 	}
 	return move, holders[0], true

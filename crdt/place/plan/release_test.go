@@ -258,13 +258,7 @@ func TestFailedReleaseWithoutFallbackStays(t *testing.T) {
 func TestVMsRunSideBySideOnlyIfTheyCan(t *testing.T) {
 	for name, prepare := range map[string]func(*releaseHost){
 		"the node lacks memory": func(h *releaseHost) { h.in.World.Nodes[0].Total.Memory = 3 << 29 },
-		"an older guest would not know the next VM": func(h *releaseHost) {
-			db := *h.spec()
-			db.ID, db.Phase = "x-db", appspec.PhaseStopped
-			h.in.World.Instances = append(h.in.World.Instances, db)
-			h.in.World.Claims[db.ID] = []crdt.Claim{{Node: stmt.Key{2}, Instance: db.ID, MeshKey: "key"}}
-		},
-		"the host cannot": func(h *releaseHost) { h.in.MayStartBeside = false },
+		"the host cannot":       func(h *releaseHost) { h.in.MayStartBeside = false },
 		"the quota has no room": func(h *releaseHost) {
 			h.in.World.Quota = func(stmt.Key) (stmt.Quota, bool) { return stmt.Quota{Memory: 3 << 29}, true }
 		},
@@ -276,16 +270,6 @@ func TestVMsRunSideBySideOnlyIfTheyCan(t *testing.T) {
 			h.want(Pending, codes.Starting, "two")
 		})
 	}
-}
-
-func TestStoppedVMOfTheOwnerDoesNotPreventTwoVMs(t *testing.T) {
-	h := newReleaseHost(t, false)
-	db := *h.spec()
-	db.ID, db.Phase = "x-db", appspec.PhaseStopped
-	h.in.World.Instances = append(h.in.World.Instances, db)
-	h.in.World.Claims[db.ID] = []crdt.Claim{{Node: stmt.Key{2}, Instance: db.ID, MeshKey: "key", Phase: crdt.ClaimStopped}}
-	h.release(true)
-	h.want(Pending, codes.StartsBeside, "one two")
 }
 
 // takeOverOnAnotherNode makes the host a second node, which sees the first one dead.
@@ -337,7 +321,7 @@ func TestFallbackGivesNoMoreThanTheQuota(t *testing.T) {
 	}
 }
 
-func TestChangeByAnOlderFormEndsTheFallback(t *testing.T) {
+func TestChangeThatKeepsAnOutdatedFallbackEndsIt(t *testing.T) {
 	h := newReleaseHost(t, true)
 	h.release(true)
 	h.newest(becomesReady)

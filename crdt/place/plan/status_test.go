@@ -105,7 +105,7 @@ func TestStatus(t *testing.T) {
 			if word != tc.word || !strings.Contains(reason, tc.reason) || (tc.reason == "") != (reason == "") {
 				t.Errorf("%s { %s }, want %s { …%s… }", word, reason, tc.word, tc.reason)
 			}
-			// An older node sends the same text without the code.
+			// A stored claim may have the same text without the code.
 			_, _, code := StatusWithCode(w, s)
 			if implied := cmp.Or(codes.FromText(reason).Code, codes.Ready); code != implied {
 				t.Errorf("%q has the code %q, but implies %q", reason, code, implied)

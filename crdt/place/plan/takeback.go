@@ -6,7 +6,6 @@ import (
 
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/appspec"
-	"github.com/formthefog/formation/crdt/nodelabel"
 )
 
 // An instance with one replica has its data on one node. If that node is away for longer than the
@@ -58,17 +57,16 @@ func generationAbove(c crdt.Claim, later []crdt.Claim) uint64 {
 // slot back from the holder.
 func (p *planner) shouldTakeBack(s *appspec.Spec, c, holder crdt.Claim) bool {
 	vm := p.VMs[appspec.VMID(c.Instance, c.Slot)]
-	n := p.World.nodeRecord(holder.Node)
 	if !hasSingleReplica(s) || s.Phase == appspec.PhaseStopped || countsVoters(s) && holder.Ready {
 		return false
 	}
 	return (vm.HasVolumes || vm.HasData && vm.Incarnation == appspec.Incarnation(s, s.Pack)) &&
 		c.Generation%2 == 1 && holder.Generation%2 == 0 && holder.Generation < crdt.MaxGeneration &&
-		n != nil && n.Labels[nodelabel.Disks] == nodelabel.DisksKept && p.self != nil && !p.self.Draining && p.World.isNamed(s, p.self)
+		p.World.nodeRecord(holder.Node) != nil && p.self != nil && !p.self.Draining && p.World.isNamed(s, p.self)
 }
 
 // settleIfServed settles the holder's last published claim if its replica has served under a
-// contract that counts voters. An older version may have published the claim without settling it.
+// contract that counts voters. That includes a stored claim from before a reboot, whose VM no longer runs.
 func settleIfServed(s *appspec.Spec, c *crdt.Claim) {
 	if hasSingleReplica(s) && countsVoters(s) && c.Ready && c.Generation%2 == 0 && c.Generation < crdt.MaxGeneration-1 {
 		c.Generation++

@@ -37,8 +37,7 @@ func (w World) isPinnedByVolumes(s *appspec.Spec, c crdt.Claim) bool {
 	if !KeepsData(s.Labels, s.Env) && !s.HasCopies() && !hasWrittenData(c) || !hasStarted(c) {
 		return false
 	}
-	n := w.nodeRecord(c.Node)
-	return n != nil && (n.Labels[nodelabel.Volumes] == nodelabel.VolumesKept || s.HasCopies()) && w.MayRun(s, n.Key)
+	return w.nodeRecord(c.Node) != nil && w.MayRun(s, c.Node)
 }
 
 // hasStarted reports whether the VM of a claim exists, and may have written to its disks.

@@ -12,7 +12,7 @@ import (
 
 func setReason(c *crdt.Claim, code codes.Code, text string) { c.SetReason(codes.Why{Code: code}, text) }
 
-// Versions without codes match on these prefixes.
+// A claim omits the code that one of these prefixes implies; see package codes.
 const (
 	reasonHandsOver     = "hands over to "          // the replica serves until the new holder is ready
 	reasonStopping      = "stopping"                // the VM is shutting down

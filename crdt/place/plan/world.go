@@ -187,9 +187,6 @@ func (w World) ineligibleReason(n *crdt.Node, s *appspec.Spec) string {
 	if !w.isNamed(s, n) {
 		return reasonLeaves
 	}
-	if s.Labels[nodelabel.Hosts] != "" && n.Labels[nodelabel.Hosts] == "" {
-		return "runs a formd that is too old for named hosts"
-	}
 	if why, refused := nodelabel.RefusalIn(n.Labels, s); refused {
 		return "refuses it" + withSeparator(": ", why)
 	}
