@@ -30,10 +30,6 @@ import (
 // answerTime is how long a run waits for its twin's answer, from when a peer has the question.
 const answerTime = 5 * time.Second
 
-// Older versions publish no run ID. A run that has replaced more than maxAnonymousRecords such
-// records concludes that a twin is alive.
-const maxAnonymousRecords = 16
-
 // ErrGaveWay is returned when a node tries to publish after it gave way to a twin.
 var ErrGaveWay = errors.New("crdt: another host runs with this node's key, so this host makes no more decisions")
 
@@ -69,19 +65,18 @@ func (r runInfo) isUrgent() bool { return r.Over != 0 && r.Since == 0 || r.Twin 
 // RunStatus is a node's knowledge of its own run and of its twins.
 type RunStatus struct {
 	runInfo
-	firstEpoch       uint64       // the first boot epoch of this process
-	recalled         bool         // Since comes from an earlier process, and this one has not decided yet
-	resumed          bool         // the stored record of an earlier run has been examined
-	lastQuestion     twinQuestion // the question that was published last
-	unstamped        bool         // the question was published, but askedAt is not set yet
-	askedAt          time.Duration
-	delivered        bool // a peer has the question
-	deliveredAt      time.Duration
-	Urgent           bool // the peers must get the record at once
-	YieldedToTwin    bool
-	OwesAnswer       bool   // it gave way to a twin that does not know of it yet
-	anonymousRecords int    // see maxAnonymousRecords
-	TwinSigns        uint64 // number of signs that a twin is alive
+	firstEpoch    uint64       // the first boot epoch of this process
+	recalled      bool         // Since comes from an earlier process, and this one has not decided yet
+	resumed       bool         // the stored record of an earlier run has been examined
+	lastQuestion  twinQuestion // the question that was published last
+	unstamped     bool         // the question was published, but askedAt is not set yet
+	askedAt       time.Duration
+	delivered     bool // a peer has the question
+	deliveredAt   time.Duration
+	Urgent        bool // the peers must get the record at once
+	YieldedToTwin bool
+	OwesAnswer    bool   // it gave way to a twin that does not know of it yet
+	TwinSigns     uint64 // number of signs that a twin is alive
 }
 
 // resumeFrom examines, once, the stored record of an earlier run or an earlier formd process.
@@ -117,13 +112,6 @@ func (o *RunStatus) observeForeign(n *Node) {
 		return
 	}
 	o.resumed = true
-	if runOf(n).Run == 0 && o.firstEpoch != 0 {
-		if o.anonymousRecords++; o.anonymousRecords > maxAnonymousRecords {
-			o.recordTwin(n)
-			o.YieldedToTwin = true
-		}
-		return
-	}
 	answers := runOf(n).Run != o.Run && runOf(n).Over == o.Run && o.firstEpoch != 0 && runOf(n).OverE >= o.firstEpoch
 	o.takeOverFrom(n)
 	if answers {

@@ -93,7 +93,7 @@ type keyRun struct {
 	decides bool
 }
 
-// begin starts a run of node n1 on a disk. Run 0 publishes no run ID, like older versions.
+// begin starts a run of node n1 on a disk. Run 0 publishes no run ID.
 func begin(t *testing.T, w *world, run, stored uint64, disk [][]byte, peer *State) *keyRun {
 	r := &keyRun{t: t, w: w, regs: NewRegisters(keyOf("n1"), w.net, stored), state: NewState(w.net, w.root, NewModel()), peer: peer, version: "v"}
 	r.regs.SetRunID(run)
@@ -294,16 +294,6 @@ func TestOnlyOneTwinContinues(t *testing.T) {
 		together(30, 20, moved, again)
 		if !moved.decides || again.decides {
 			t.Errorf("current host active: %v, former host active: %v; want true, false", moved.decides, again.decides)
-		}
-	})
-	t.Run("a copy of a node that runs an older version", func(t *testing.T) {
-		peer := fresh()
-		released := begin(t, w, 0, 0, genesis, peer)
-		together(1, 2, released)
-		clone := begin(t, w, 8, released.regs.Epoch(), released.state.Held(), peer)
-		together(10, 60, released, clone)
-		if !released.decides || clone.decides {
-			t.Errorf("older version active: %v, copy active: %v; want true, false", released.decides, clone.decides)
 		}
 	})
 }
