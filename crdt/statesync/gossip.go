@@ -76,15 +76,11 @@ func decodeGossip(msg []byte) ([][]byte, error) {
 // batchStatements splits statements into gossip messages, and keeps their order.
 func batchStatements(sts []*stmt.Statement) (batches [][][]byte) {
 	size := 0
-	var newKind stmt.Kind // of the last batch; an older node forwards no message with a kind that it does not know
 	for _, st := range sts {
-		n, kind := len(batches), st.Kind
-		if kind != stmt.KindRecord && kind != stmt.KindSealed {
-			kind = ""
-		}
-		if n == 0 || kind != newKind || size+len(st.Raw) > gossipBatch || len(batches[n-1]) == maxGossipStmts {
+		n := len(batches)
+		if n == 0 || size+len(st.Raw) > gossipBatch || len(batches[n-1]) == maxGossipStmts {
 			batches = append(batches, nil)
-			size, newKind = 0, kind
+			size = 0
 			n++
 		}
 		batches[n-1] = append(batches[n-1], st.Raw)
