@@ -223,7 +223,7 @@ func (a *Author) Set(id string, mutate func(*appspec.Spec)) (raws [][]byte, err 
 		return nil, fmt.Errorf("set %s: %w", id, err)
 	}
 	spec.Delegates = sortedKeys(spec.Delegates)
-	// A repeated command still takes the rivals in, so that older nodes get their values.
+	// A repeated command still takes the rivals in, so that one root has their values and nodes can drop them.
 	if len(ops) == 0 && slices.Equal(spec.Delegates, old.Delegates) && (len(d.rivals) == 0 || a.requireOwnerKey() != nil) {
 		return nil, nil
 	}

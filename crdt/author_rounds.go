@@ -16,7 +16,7 @@ const (
 	// roundsAfter is the number of deletions from which an owner uses rounds.
 	roundsAfter = 1000
 	// fullRoundZero is the number of a segment's instances in round 0 from which apps use rounds too. The rest of its
-	// pages is left for confidential instances and older writers.
+	// pages is left for confidential instances, and for stored pages that list all instances in round 0.
 	fullRoundZero = 2000
 	// fullRound is the number of instances on a page from which a writer starts the next round. About 120 more fit,
 	// which is the room for concurrent writers.
@@ -95,7 +95,7 @@ func (a *Author) listInstance(doc appspec.DocID, round uint64, dead bool) ([][]b
 }
 
 // signSegment signs and applies a segment's page in its latest round, with changes. The page repeats the live instances
-// of earlier rounds, because older versions cannot read cutoffs. signSegment also joins the pages that concurrent
+// of earlier rounds, as the format of rounds has it. signSegment also joins the pages that concurrent
 // writers have left in earlier rounds.
 func (a *Author) signSegment(segment int, latest uint64, changes map[appspec.DocID]bool) (raws [][]byte, err error) {
 	o := a.state.owners[a.owner]
@@ -250,7 +250,7 @@ func (a *Author) cutOffSegment(segment int, nodes []*ownerState) (raws [][]byte,
 	cutoff := &cutoffBody{Segment: segment, Count: g.count + uint32(len(forgotten)-len(repeated))}
 	lasting, _ := o.listedIn(segment, 0)
 	for _, d := range slices.SortedFunc(maps.Keys(repeated), compareDocs) {
-		if isDead, isListed := lasting[d]; isListed && !isDead { // an older writer has copied it into round 0
+		if isDead, isListed := lasting[d]; isListed && !isDead { // a stored page lists it in round 0 too
 			page, err := a.listInstance(d, 0, true)
 			if err != nil {
 				return nil, err

@@ -59,7 +59,7 @@ type Claim struct {
 	// MeshKey for such a guest without it.
 	MeshKeyProof string
 	// Disk is the size of the replica's disk and volumes in bytes, which can differ from the spec's. It is 0 if the
-	// owner has no quota of disk, the VM does not exist yet, or the node is older.
+	// owner has no quota of disk, or the VM does not exist yet. A stored claim may lack it.
 	Disk uint64
 	// Asleep means that the VM has ended, and that its memory is saved. WokenBy tells people what ended its last sleep.
 	Asleep  bool
@@ -151,8 +151,8 @@ type claimCode struct {
 	ExitCode int        `cbor:"exit,omitempty"`
 }
 
-// UnmarshalCBOR reads a value of another shape as no code. Older nodes accept and relay a claim
-// with any value here, and refusing that claim would count as their offence.
+// UnmarshalCBOR reads a value of another shape as no code. The format allows any value here, so version
+// bac285a6 relays such a claim, and refusing it would count as that node's offence.
 func (c *claimCode) UnmarshalCBOR(b []byte) error {
 	type plain claimCode
 	if stmt.Unmarshal(b, (*plain)(c)) != nil {
@@ -431,7 +431,7 @@ func setOrDelete[K comparable](m *overlayMap[K, claimList], k K, l claimList) {
 	m.set(k, l)
 }
 
-// claimText is a text that older claims lack. It reads a value of another type as none; see claimCode.
+// claimText is a text that a stored claim may lack. It reads a value of another type as none; see claimCode.
 type claimText string
 
 // UnmarshalCBOR implements cbor.Unmarshaler.

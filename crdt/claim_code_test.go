@@ -38,8 +38,8 @@ func TestClaimOmitsTheCodeThatItsTextImplies(t *testing.T) {
 	const text = "entrypoint exited with code 3"
 	crash := codes.Why{Code: codes.Exited, ExitCode: 3}
 	body := encoded(t, claimWith(crash, text))
-	if older := encoded(t, claimWith(codes.Why{}, text)); !bytes.Equal(body, older) || bytes.Contains(body, []byte("\x64code")) || decodedWhy(t, body) != crash {
-		t.Errorf("the body is %q and means %v; an older node sends %q", body, decodedWhy(t, body), older)
+	if plain := encoded(t, claimWith(codes.Why{}, text)); !bytes.Equal(body, plain) || bytes.Contains(body, []byte("\x64code")) || decodedWhy(t, body) != crash {
+		t.Errorf("the body is %q and means %v; without a code it is %q", body, decodedWhy(t, body), plain)
 	}
 }
 
@@ -59,7 +59,7 @@ func TestClaimKeepsItsCodeWhateverItsText(t *testing.T) {
 	}
 }
 
-// Older nodes accept any value in a field that they do not know, so this version must too.
+// The format allows any value in this field, and version bac285a6 relays such a claim.
 func TestClaimWithAnInvalidCodeCountsByItsText(t *testing.T) {
 	for _, code := range []any{
 		7, "exited", []int{1}, map[string]any{"name": 7}, map[string]any{"name": "\x1b[2J"}, map[string]any{"name": strings.Repeat("a", 33)},

@@ -39,11 +39,11 @@ func TestClaimCarriesItsCopyAndMove(t *testing.T) {
 			t.Errorf("%+v arrives as %+v", c, got)
 		}
 	}
-	var older struct {
+	var signed struct {
 		Gone bool `cbor:"gone"`
 	}
-	if err := stmt.Unmarshal(encoded(t, standby), &older); err != nil || !older.Gone {
-		t.Errorf("an older node does not read a standby's register as a tombstone: %v", err)
+	if err := stmt.Unmarshal(encoded(t, standby), &signed); err != nil || !signed.Gone {
+		t.Errorf("a standby's register is not signed as a tombstone: %v", err)
 	}
 }
 

@@ -38,8 +38,8 @@ type Device struct {
 // deviceBody describes a device or node in an owner statement. Of two descriptions of one key, the
 // one with the higher (Number, Name, Mesh, Node, May, ScopedMesh) wins.
 //
-// A device with scopes sets Node, and has its mesh key in ScopedMesh. Older versions therefore let it
-// neither connect nor join the mesh, instead of ignoring its scopes.
+// A device with scopes sets Node, and has its mesh key in ScopedMesh. A stored copy of its entry that lacks
+// May and ScopedMesh therefore lets it neither connect nor join the mesh.
 type deviceBody struct {
 	Key    stmt.Key `cbor:"key"`
 	Number uint64   `cbor:"n,omitempty"`

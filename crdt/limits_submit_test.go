@@ -90,7 +90,7 @@ func TestOnlyOneOfTwoLaptopsGetsTheLastPlace(t *testing.T) {
 	}
 }
 
-// An older node would accept more, and push out another record.
+// The merge would accept more, and push out another record.
 func TestAnAuthorSignsNothingPastALimit(t *testing.T) {
 	for _, k := range []limitedKind{limitedInstances, limitedSecrets, limitedDevices} {
 		c := twoEmptyNodes(t)

@@ -339,7 +339,7 @@ func (s *State) refreshMember(key stmt.Key) {
 		delete(ms.operator, key)
 	}
 	ms.quota[key] = ms.quotaOf(key)
-	if ended || ms.quota[key] == (stmt.Quota{}) { // an ended admission has stmt.Nothing only for older versions
+	if ended || ms.quota[key] == (stmt.Quota{}) { // the stmt.Nothing of an ended admission is no quota
 		delete(ms.quota, key)
 	}
 	if ms.budget[key] = ms.budgetOf(key); ms.budget[key] == 0 || key == s.root {

@@ -118,7 +118,7 @@ func (s *State) applyRecord(st *stmt.Statement, read *Decoded) (bool, error) {
 }
 
 // roomForRecords returns the most that an owner's records may cost. Under a budget they get only what all other
-// statements leave, because older nodes count a budget without them.
+// statements leave, so that no record displaces another statement.
 func (s *State) roomForRecords(owner stmt.Key) uint64 {
 	if budget := s.members.budget[owner]; budget > 0 {
 		return min(budget-min(budget, s.usage(owner)), maxRecordsCost)

@@ -109,7 +109,7 @@ func TestADeletionLeavesOneRecordUntilItIsErased(t *testing.T) {
 	}
 }
 
-// Older nodes count a budget without records, so records must never displace another statement.
+// Records never displace another statement.
 func TestRecordsConvergeInWhatABudgetLeaves(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		budget := rapid.SampledFrom([]uint64{0, 24 << 10, MinBudget}).Draw(t, "budget")
@@ -128,10 +128,10 @@ func TestRecordsConvergeInWhatABudgetLeaves(t *testing.T) {
 		}
 		_, raws, err := r.olga.Create(appspec.Spec{Name: "later", Pack: testPack})
 		r.keep(raws, err)
-		a, b, older := r.state(), r.state(), r.state()
+		a, b, without := r.state(), r.state(), r.state()
 		applyAll(a, slices.Concat(shuffled(t, r.raws), r.raws))
 		applyAll(b, r.raws)
-		applyAll(older, slices.DeleteFunc(slices.Clone(r.raws), func(raw []byte) bool { st, _ := stmt.Reread(raw); return st.Kind == stmt.KindRecord }))
+		applyAll(without, slices.DeleteFunc(slices.Clone(r.raws), func(raw []byte) bool { st, _ := stmt.Reread(raw); return st.Kind == stmt.KindRecord }))
 		for round := 0; a.Fingerprint() != b.Fingerprint(); round++ {
 			if round == 10 {
 				t.Fatalf("no agreement: %d and %d statements", len(a.Held()), len(b.Held()))
@@ -144,8 +144,8 @@ func TestRecordsConvergeInWhatABudgetLeaves(t *testing.T) {
 		for _, p := range parts {
 			used += p.cost()
 		}
-		if budget > 0 && used > budget || render(a.View()) != render(older.View()) {
-			t.Fatalf("%d of %d bytes are used:\n%s\nwithout records:\n%s", used, budget, render(a.View()), render(older.View()))
+		if budget > 0 && used > budget || render(a.View()) != render(without.View()) {
+			t.Fatalf("%d of %d bytes are used:\n%s\nwithout records:\n%s", used, budget, render(a.View()), render(without.View()))
 		}
 	})
 }

@@ -137,8 +137,8 @@ func (c *churn) requireLive(s *State) {
 	}
 }
 
-// copyAsOlderWriter signs the page of id as the released versions do: in round 0, with all that they see.
-func (c *churn) copyAsOlderWriter(node int, id string) {
+// copyIntoRoundZero signs the page of id as a stored page may be: in round 0, with all that its writer saw.
+func (c *churn) copyIntoRoundZero(node int, id string) {
 	doc, err := appspec.ParseDocID(id)
 	c.check(err)
 	page := map[appspec.DocID]bool{}
@@ -179,7 +179,7 @@ func TestCutoffsNeitherLoseNorReviveAnInstance(t *testing.T) {
 			case step <= 4:
 				c.remove(a, node, rapid.SampledFrom(known).Draw(t, "victim").ID)
 			case step == 5:
-				c.copyAsOlderWriter(node, known[0].ID)
+				c.copyIntoRoundZero(node, known[0].ID)
 			case step == 6:
 				c.merge(c.nodes[node].State, [][]byte{rapid.SampledFrom(c.raws).Draw(t, "replay")})
 			default:
@@ -327,10 +327,10 @@ func TestRecordAndCountOutlastACutoff(t *testing.T) {
 	}
 }
 
-func TestPageOfAnOlderWriterDoesNotKeepADeletedInstanceListed(t *testing.T) {
+func TestStoredPageInRoundZeroDoesNotKeepADeletedInstanceListed(t *testing.T) {
 	c := newChurn(t, 1)
 	id := c.add(c.laptop(0), 0)
-	c.copyAsOlderWriter(0, id)
+	c.copyIntoRoundZero(0, id)
 	c.remove(c.laptop(0), 0, id)
 	c.cycle(0, 9)
 	if len(c.compact(0)) == 0 || len(c.nodes[0].owners[pub("olga")].live) > 0 {

@@ -11,7 +11,7 @@ import (
 )
 
 // Scopes says what a limited key may do: sorted words, separated by commas. A word that this version
-// does not know allows nothing. The zero value is a key without scopes, as older versions list it.
+// does not know allows nothing. The zero value is a key without scopes.
 type Scopes string
 
 // The words of Scopes. An instance's name follows the two that end in a colon.

@@ -51,8 +51,8 @@ func TestScopesHaveOneSpelling(t *testing.T) {
 	}
 }
 
-// Both released versions read only these fields, and let no entry with node act for its owner.
-func TestOlderVersionsTakeAScopedKeyForNoDevice(t *testing.T) {
+// A stored copy of an entry may have only these fields, and no entry with node acts for its owner.
+func TestAScopedKeyWithoutItsScopesIsNoDevice(t *testing.T) {
 	w := newWorld(t)
 	a := w.author("olga", nil)
 	w.keep(a.SetDevice(Device{Key: pub("ci"), MeshKey: pub("mesh")}))
@@ -73,9 +73,9 @@ func TestOlderVersionsTakeAScopedKeyForNoDevice(t *testing.T) {
 		t.Fatal(err)
 	}
 	if d := released.Devices[0]; !d.Node || !d.Mesh.IsZero() || d.Number != 1 {
-		t.Errorf("an older version reads %+v", d)
+		t.Errorf("without its scopes, the entry is %+v", d)
 	}
-	// An older form that signs the page again leaves out the fields that it does not know.
+	// A stored page may repeat the entry without its scopes.
 	w.must(a.signOwner(ownerBody{Devices: []deviceBody{{Key: pub("ci"), Number: 1, Name: "ci", Node: true}}}))
 	w.admit("olga", stmt.RoleOwner)
 	if got, _ := w.merged().View().Device(pub("olga"), pub("ci")); got != scoped {

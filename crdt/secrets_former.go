@@ -33,7 +33,7 @@ func (v *View) FormerSecrets(id string) []Secret {
 func (a *Author) FormerSecrets(id string) []Secret { return a.state.View().FormerSecrets(id) }
 
 // ReleaseSecrets returns the secrets for the guests of a confidential instance that have booted with a spec, sorted
-// by name. If that spec is older than the release which the Fallback protections, they are those from before that release.
+// by name. If that spec is older than the release that has the Fallback, they are those from before that release.
 // If one of their values is missing, it returns the current secrets, and isComplete is false.
 func (v *View) ReleaseSecrets(booted *appspec.Spec) (all []Secret, isComplete bool) {
 	spec, _ := v.Instance(booted.ID)

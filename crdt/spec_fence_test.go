@@ -68,7 +68,7 @@ func TestAWrongClockOnlyStopsAnInstanceUntilItIsCorrected(t *testing.T) {
 	}
 }
 
-// signedValues returns what an older version reads in a spec.
+// signedValues returns the contract and the label in the signed bytes of a spec.
 func signedValues(t *testing.T, a *Author, id string) (contract, label string) {
 	t.Helper()
 	doc, _ := appspec.ParseDocID(id)
@@ -83,7 +83,7 @@ func signedValues(t *testing.T, a *Author, id string) (contract, label string) {
 	return s.Partition, s.Labels[fence.OlderLabel]
 }
 
-func TestOnlyOlderVersionsSeeTheMarksOfAFence(t *testing.T) {
+func TestOnlyTheSignedBytesHaveTheMarksOfAFence(t *testing.T) {
 	for _, contract := range []string{"", appspec.PartitionKeep} {
 		w, olga, _ := confidentialWorld(t)
 		id := w.createSpec(olga, appspec.Spec{Name: "box", Partition: contract})

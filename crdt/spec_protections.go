@@ -29,8 +29,8 @@ type protection struct {
 	copyTo func(to, from *appspec.Spec)
 	// compare is a total order of the values of a fence's limit, in which the narrower one is less.
 	compare func(a, b fence.Fence) int
-	// text encodes a value that an older form or a delegate changes without counting it. A rival therefore replaces only
-	// a value that its own side has had.
+	// text encodes a value that a delegate, or a stored root, may have changed without counting it. A rival therefore
+	// replaces only a value that its own side has had.
 	text func(*appspec.Spec) []byte
 	// counts, if not nil, selects the changes that count.
 	counts func(old, now *appspec.Spec) bool

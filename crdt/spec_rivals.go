@@ -239,7 +239,7 @@ func (d *document) applyRivals(vals []appspec.Op) ([]appspec.Op, error) {
 }
 
 // countTurns returns the values of the next root, which changes old to now. A spec that fills its root goes without turns,
-// as those of older versions do, unless an earlier root would then overrule it.
+// as a stored root may, unless an earlier root would then overrule it.
 func (d *document) countTurns(vals []appspec.Op, old, now *appspec.Spec) ([]appspec.Op, error) {
 	turns, isChanged, isNeeded := make([]turn, len(protections)), false, false
 	for i, g := range protections {

@@ -155,7 +155,7 @@ func TestASplitKeepsAPasswordAndTheEndOfAnSSHKey(t *testing.T) {
 	})
 }
 
-func TestAnOlderFormStillChangesHosts(t *testing.T) {
+func TestAStoredRootThatCountsNoTurnStillChangesHosts(t *testing.T) {
 	for name, isSplit := range map[string]bool{"back to the former ones": false, "after a split": true} {
 		t.Run(name, rapid.MakeCheck(func(t *rapid.T) {
 			w := newWorld(t)
@@ -167,20 +167,20 @@ func TestAnOlderFormStillChangesHosts(t *testing.T) {
 			}
 			node := splitAndHeal(t, w, id, sides)[0]
 
-			// It sees only the root that counts, and copies the turns as an unknown key.
-			older := w.author("olga", w.raws)
+			// Its author saw only the root that counts, and copied the turns as an unknown key.
+			writer := w.author("olga", w.raws)
 			doc, _ := appspec.ParseDocID(id)
-			d := older.state.docs.get(doc)
-			vals, err := older.state.mergedValues(d)
+			d := writer.state.docs.get(doc)
+			vals, err := writer.state.mergedValues(d)
 			hosts, _ := stmt.Marshal(want)
 			if err != nil {
 				t.Fatal(err)
 			}
-			root, _, err := older.newRoot(valuesAfter(vals, []appspec.Op{{Key: "operators", Value: hosts}, {Key: "label/" + appspec.HostsLabel, Value: []byte{0xf6}}}), nil, d.device, d.counter, d.epoch+1, 9, d.headIDs())
+			root, _, err := writer.newRoot(valuesAfter(vals, []appspec.Op{{Key: "operators", Value: hosts}, {Key: "label/" + appspec.HostsLabel, Value: []byte{0xf6}}}), nil, d.device, d.counter, d.epoch+1, 9, d.headIDs())
 			if err != nil {
 				t.Fatal(err)
 			}
-			raw, err := stmt.Sign(older.key, root)
+			raw, err := stmt.Sign(writer.key, root)
 			w.keep([][]byte{raw}, err)
 			applyAll(node, shuffled(t, w.raws))
 			if s, _ := node.View().Instance(id); !slices.Equal(s.Operators, want) {

@@ -122,7 +122,7 @@ func nextMarks(known []mark, old, now *appspec.Spec) (marks []mark, isNeeded boo
 		}
 	}
 	for _, m := range known {
-		if m.isWithdrawal() && slices.Contains(open, m.Of) { // perhaps by a delegate or an older form, which set no marks
+		if m.isWithdrawal() && slices.Contains(open, m.Of) { // perhaps by a delegate, or in a stored change without marks
 			m.Stamp, isNeeded = stamp, true
 		}
 		marks = append(marks, m)

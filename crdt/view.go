@@ -176,7 +176,7 @@ func (v *View) ClaimsBy(node stmt.Key) []Claim {
 }
 
 // IsFromEarlierBoot reports whether a claim is older than the last boot of its node's host, so that its VM no
-// longer runs. It reports false for nodes of older versions, which do not publish their boots.
+// longer runs. It reports false if the node's record names no run.
 func (v *View) IsFromEarlierBoot(c Claim) bool {
 	nv, ok := v.nodes.get(c.Node)
 	return ok && nv.node != nil && runOf(nv.node).isEarlierBoot(c.Epoch)

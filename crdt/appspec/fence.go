@@ -68,10 +68,11 @@ func (d *differ) diffFence(old, now *Spec) {
 	}
 }
 
-// Older versions do not know fences. Two marks in the signed spec keep them from ending one. A Spec shows neither.
+// The signed bytes of a spec with a fence have two marks, which version bac285a6 writes and reads too. They keep a
+// reader that does not know fences from ending one. A Spec shows neither.
 const (
 	keyOlderLabel = PrefixLabel + fence.OlderLabel
-	// fencedContract follows the partition contract. An older node would let a delegate remove the fence, its label and
+	// fencedContract follows the partition contract. Such a reader would let a delegate remove the fence, its label and
 	// the critical key. But it lets none change the contract, and runs nothing whose contract it does not know.
 	fencedContract = "+fenced-in"
 )
@@ -108,8 +109,8 @@ func MarkContract(vals []Op, hasDelegates bool) []Op {
 	return append(vals, Op{Key: keyPartition, Value: stmt.AppendText(nil, contract)})
 }
 
-// readFenceMarks hides the marks of a decoded spec. If only a label is left of the fence, an older form has derived the
-// instance from one with a fence, and everything is closed.
+// readFenceMarks hides the marks of a decoded spec. A stored spec that was derived from one with a fence may have
+// only the label left, and everything is then closed.
 func (s *Spec) readFenceMarks() {
 	s.Partition = strings.TrimSuffix(s.Partition, fencedContract)
 	if s.Labels[fence.OlderLabel] == fence.OlderValue {

@@ -83,7 +83,8 @@ func (s *Spec) IsConfidential() bool {
 
 const keyGrant = "confidential"
 
-// criticalGrant is the value of keyCritical that keeps older nodes from claiming the instance.
+// criticalGrant is the value of keyCritical in the signed spec of a confidential instance. A node that cannot read the
+// grant therefore does not claim the instance.
 var criticalGrant = stmt.AppendText(stmt.AppendArray(nil, 1), keyGrant)
 
 // readGrant refuses unknown fields: they may be conditions that this version would not check.

@@ -29,7 +29,7 @@ func (s *Spec) VouchFor(node stmt.Key) (Vouch, bool) {
 	return Vouch{}, false
 }
 
-// A spec that requires HostsLabel to be HostsNamed runs only on nodes that know vouches.
+// A spec that names its hosts requires HostsLabel to be HostsNamed, as every node has it.
 const (
 	HostsLabel = "formd.hosts"
 	HostsNamed = "named"

@@ -10,7 +10,7 @@ const maxBorrowFactor = 4
 // reservations and not use, because use changes every second, and all nodes must compute the same plan.
 type Reservation struct {
 	Bytes uint64 `cbor:"bytes"`
-	// Of is the MemoryBytes that it was made for. An older form leaves it in place when the owner states a size.
+	// Of is the MemoryBytes that it was made for. A stored spec may have another size, and then has no reservation.
 	Of uint64 `cbor:"of"`
 }
 

@@ -4,7 +4,7 @@ import (
 	"testing"
 )
 
-// An older tool raises Recreate without changing the disk's name. DiskName counts these raises.
+// A stored change may raise Recreate without changing the disk's name. DiskName counts these raises.
 func TestDiskNameAndRecreate(t *testing.T) {
 	var s Spec
 	s.Recreate = 3

@@ -54,7 +54,7 @@ type Request struct {
 	Term     uint64 // Set and Term come from the voter's copy of the spec
 	Holder   stmt.Key
 	// Run distinguishes hosts that have the holder's key: a promise to one does not apply to
-	// another. Older versions send zero.
+	// another. A promise to run 0, as a stored vote may have it, applies to any host.
 	Run uint64
 	// Generation is the generation of the holder's claim, as the voter knows it.
 	Generation uint64

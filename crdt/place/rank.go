@@ -54,7 +54,7 @@ type Candidate struct {
 }
 
 // ArchLabel names a processor architecture, as GOARCH does. A node sets it to its own. A spec requires it
-// unless its pack is for DefaultArch, so older nodes, which lack the label, never claim another pack.
+// unless its pack is for DefaultArch, and a stored node record may lack it.
 const ArchLabel = "formd.arch"
 
 // DefaultArch is the architecture of a node or a spec without ArchLabel.

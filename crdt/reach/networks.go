@@ -17,7 +17,7 @@ const DefaultNetwork = "default"
 const (
 	// NoNetwork is the only entry of an instance that has no peers but its own replicas.
 	NoNetwork = "none"
-	// FormerDefault is DefaultNetwork for a service whose project an older version has deployed.
+	// FormerDefault is DefaultNetwork for a service of a project whose stored specs have no ProjectNetwork.
 	FormerDefault = "older:default"
 
 	projectPrefix = "project:"

@@ -41,14 +41,14 @@ func (p Port) String() string {
 }
 
 // StickyEntry returns the entry of Spec.Expose that keeps each client of the site on p on one
-// replica. It is separate from the port's own entry, so older nodes can ignore it.
+// replica. It stands beside the port's own entry.
 func StickyEntry(p Port) string { return strconv.Itoa(p.Number) + "/" + p.Proto + " sticky" }
 
 // IsSticky reports whether spec has the StickyEntry of p.
 func IsSticky(spec *appspec.Spec, p Port) bool { return slices.Contains(spec.Expose, StickyEntry(p)) }
 
-// ServedAsEntry returns the entry of Spec.Expose that gives p another number at ingress nodes. Older
-// nodes ignore it.
+// ServedAsEntry returns the entry of Spec.Expose that gives p another number at ingress nodes. It
+// stands beside the port's own entry.
 func ServedAsEntry(p Port, number int) string { return servedAsPrefix(p) + strconv.Itoa(number) }
 
 func servedAsPrefix(p Port) string { return strconv.Itoa(p.Number) + "/" + p.Proto + " as " }

@@ -130,7 +130,7 @@ func (r *Replica) EndOwner(ctx context.Context, key stmt.Key) error {
 
 func endOwnerBodies(key stmt.Key, held map[stmt.Role]crdt.RootAdmission) []stmt.MemberBody {
 	bodies := []stmt.MemberBody{{Key: key, Role: stmt.RoleOwner, Ended: true, Quota: stmt.Nothing}}
-	if _, ok := held[stmt.RoleOperator]; ok { // otherwise older versions would apply the operator's quota
+	if _, ok := held[stmt.RoleOperator]; ok { // otherwise that role would return when the owner does
 		bodies = append(bodies, stmt.MemberBody{Key: key, Role: stmt.RoleOperator, Ended: true, Quota: stmt.Nothing})
 	}
 	return bodies
@@ -204,8 +204,7 @@ func (r *Replica) SetBudget(ctx context.Context, key stmt.Key, budget uint64) er
 	return err
 }
 
-// StopInvite stops an invite from admitting more keys; its members stay. Older versions keep
-// accepting the invite until it expires. This node must have the root key.
+// StopInvite stops an invite from admitting more keys; its members stay. This node must have the root key.
 func (r *Replica) StopInvite(ctx context.Context, invite stmt.Key) error {
 	for _, role := range []stmt.Role{stmt.RoleNode, stmt.RoleOperator, stmt.RoleOwner} {
 		if err := r.signMember(ctx, stmt.MemberBody{Key: invite, Role: role, Revoked: true, OfInvite: true}, 0, 0); err != nil {

@@ -51,9 +51,8 @@ type MemberBody struct {
 	// in the root's statements; an admission by invite gets the invite's quota.
 	Quota Quota `cbor:"quota,omitzero"`
 	// Ended turns the root's admission of an owner into a removal. While this statement is the
-	// latest, Key is not an owner, whatever else admits it; its statements stay stored. Older
-	// versions read it as an admission, so it must have the Quota Nothing, which stops the owner's
-	// instances there too.
+	// latest, Key is not an owner, whatever else admits it; its statements stay stored. The format
+	// requires the Quota Nothing with it.
 	Ended bool `cbor:"ended,omitempty"`
 	// OfInvite marks Key as an invite key in a revocation by the root. With a Role, the invite
 	// stops admitting to that role, but its members stay.
@@ -64,8 +63,7 @@ type MemberBody struct {
 	// Had, in the revocation of a node or an invite, lists the copies that the removed nodes had. It is
 	// nil if there are none.
 	Had *[]NodeCopies `cbor:"had,omitempty"`
-	// Public, in the root's admission of its own key as an owner, makes the network public. Older
-	// versions store and relay that statement, which changes nothing for them.
+	// Public, in the root's admission of its own key as an owner, makes the network public.
 	Public bool `cbor:"public,omitempty"`
 	// Budget is the most memory, in bytes, that the statements of Key may take on a node; 0 means no
 	// budget. Like Quota, it counts only in the root's statements.
@@ -76,7 +74,7 @@ type MemberBody struct {
 }
 
 // WithFence returns m with a fence, which may be zero. The quota moves to FencedQuota, from where MemberOf takes it.
-// Older versions would not enforce the fence; they see the Quota Nothing, and run no instance.
+// The signed Quota is Nothing, so a node that cannot read the fence runs no instance.
 func (m MemberBody) WithFence(f fence.Fence) MemberBody {
 	if !f.IsZero() && m.Role != RoleNode {
 		m.Fence, m.FencedQuota, m.Quota = f, m.Quota, Nothing

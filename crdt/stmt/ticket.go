@@ -22,7 +22,7 @@ const (
 	MaxNetworkName = 64
 	maxAddress     = 256
 	ticketPrefix   = "form1"
-	// publicPrefix starts a public ticket. Older versions, which enforce no budgets, refuse it.
+	// publicPrefix starts a public ticket.
 	publicPrefix    = "form2"
 	ticketSumLength = 4
 )

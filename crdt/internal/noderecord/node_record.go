@@ -63,7 +63,7 @@ type Resources struct {
 // RunInfo is the part of a node record that describes the run that wrote it. A run is one boot
 // of a host.
 type RunInfo struct {
-	Run   uint64 `cbor:"run,omitempty"`   // the run's ID; 0 in older versions
+	Run   uint64 `cbor:"run,omitempty"`   // the run's ID; a stored record may lack it
 	Over  uint64 `cbor:"over,omitempty"`  // the run whose record this one replaced; 0: none
 	OverE uint64 `cbor:"overe,omitempty"` // the boot epoch of that record
 	Since uint64 `cbor:"since,omitempty"` // the boot epoch in which the run began to claim slots; 0: not yet
