@@ -22,7 +22,7 @@ type Claim struct {
 	// it if it is zero.
 	Owner      stmt.Key
 	Slot       int    // 0…MaxReplicas-1
-	Generation uint64 // fencing: of two claims the higher (Generation, Node) wins
+	Generation uint64 // of two claims the higher (Generation, Node) wins
 	Phase      ClaimPhase
 	Ready      bool
 	Reason     string // one line for display; at most 256 bytes are published

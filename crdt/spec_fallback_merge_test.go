@@ -11,7 +11,7 @@ import (
 
 func TestAFallbackOutlastsConcurrentChanges(t *testing.T) {
 	const nextPack = "bafyreigdyrzt5sfp7udm7hu76uh7y26nf3efuylqabf3oclgtqy55fbzdi"
-	guarded := func(change func(*appspec.Spec)) func(*appspec.Spec) {
+	withFallback := func(change func(*appspec.Spec)) func(*appspec.Spec) {
 		return func(s *appspec.Spec) {
 			before := s.Clone()
 			change(s)
@@ -20,7 +20,7 @@ func TestAFallbackOutlastsConcurrentChanges(t *testing.T) {
 			}
 		}
 	}
-	unguarded := func(change func(*appspec.Spec)) func(*appspec.Spec) {
+	withoutFallback := func(change func(*appspec.Spec)) func(*appspec.Spec) {
 		return func(s *appspec.Spec) { change(s); s.Fallback = appspec.Fallback{} }
 	}
 	ship := func(s *appspec.Spec) { s.Pack, s.Disk = nextPack, "next" }
@@ -31,13 +31,13 @@ func TestAFallbackOutlastsConcurrentChanges(t *testing.T) {
 		changes []func(*appspec.Spec)
 		returns bool
 	}{
-		"ship and plain restart":      {[]func(*appspec.Spec){guarded(ship), restart}, true},
-		"ship and restart":            {[]func(*appspec.Spec){guarded(ship), unguarded(restart)}, true},
-		"ship and plain update":       {[]func(*appspec.Spec){guarded(ship), update}, true},
-		"ship, update and restart":    {[]func(*appspec.Spec){guarded(ship), guarded(update), unguarded(restart)}, true},
-		"update and restart":          {[]func(*appspec.Spec){guarded(update), unguarded(restart)}, true},
-		"ship without one and update": {[]func(*appspec.Spec){unguarded(ship), guarded(update)}, false},
-		"restart and scale":           {[]func(*appspec.Spec){unguarded(restart), scale}, false},
+		"ship and plain restart":      {[]func(*appspec.Spec){withFallback(ship), restart}, true},
+		"ship and restart":            {[]func(*appspec.Spec){withFallback(ship), withoutFallback(restart)}, true},
+		"ship and plain update":       {[]func(*appspec.Spec){withFallback(ship), update}, true},
+		"ship, update and restart":    {[]func(*appspec.Spec){withFallback(ship), withFallback(update), withoutFallback(restart)}, true},
+		"update and restart":          {[]func(*appspec.Spec){withFallback(update), withoutFallback(restart)}, true},
+		"ship without one and update": {[]func(*appspec.Spec){withoutFallback(ship), withFallback(update)}, false},
+		"restart and scale":           {[]func(*appspec.Spec){withoutFallback(restart), scale}, false},
 		"plain restart and scale":     {[]func(*appspec.Spec){restart, scale}, false},
 	} {
 		w := newWorld(t)
@@ -53,7 +53,7 @@ func TestAFallbackOutlastsConcurrentChanges(t *testing.T) {
 			return raws
 		}
 		read := func(raws ...[][]byte) appspec.Spec { return w.author("owner", slices.Concat(raws...)).Instances()[0] }
-		base = append(base, sign(base, guarded(func(s *appspec.Spec) { s.Env = map[string]string{"DB": "old"} }))...)
+		base = append(base, sign(base, withFallback(func(s *appspec.Spec) { s.Env = map[string]string{"DB": "old"} }))...)
 		var branches [][]byte
 		for _, change := range c.changes {
 			branches = append(branches, sign(base, change)...)
@@ -73,7 +73,7 @@ func TestAFallbackOutlastsConcurrentChanges(t *testing.T) {
 		if next := read(all, sign(all, scale)); next.HasFallback() != c.returns || next.Fallback.From != merged.Fallback.From {
 			t.Errorf("%s: the next change leaves the fallback %+v", name, next.Fallback)
 		}
-		if next := read(all, sign(all, unguarded(func(*appspec.Spec) {}))); next.HasFallback() {
+		if next := read(all, sign(all, withoutFallback(func(*appspec.Spec) {}))); next.HasFallback() {
 			t.Errorf("%s: the owner cannot end the fallback", name)
 		}
 	}

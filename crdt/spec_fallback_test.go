@@ -45,7 +45,7 @@ func TestSignedFallbackGivesThePreviousReleaseBack(t *testing.T) {
 			t.Fatal("scaling has ended the fallback")
 		}
 		if read.Restart++; read.HasFallback() {
-			t.Fatal("the fallback guards another release")
+			t.Fatal("the fallback belongs to another release")
 		}
 	})
 }

@@ -124,11 +124,11 @@ type mutation struct {
 }
 
 var mutants = []mutation{
-	{des.NoMargin, "fence", des.FencedOnce},
-	{des.VotesForgotten, "fence", des.FencedOnce},
-	{des.TakeoverAtOnce, "fence", des.FencedOnce},
-	{des.NoKeeper, "fence", des.FencedOnce},
-	{des.KeyAlone, "clone-apart", des.FencedOnce},
+	{des.NoMargin, "fence", des.LeasedOnce},
+	{des.VotesForgotten, "fence", des.LeasedOnce},
+	{des.TakeoverAtOnce, "fence", des.LeasedOnce},
+	{des.NoKeeper, "fence", des.LeasedOnce},
+	{des.KeyAlone, "clone-apart", des.LeasedOnce},
 	{des.ConfirmsAlone, "copies", des.WritesKept},
 	{des.ConfirmsAlone, "copies", des.OneWriter},
 	{des.StartsEmpty, "copies", des.WritesKept},

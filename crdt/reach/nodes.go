@@ -9,7 +9,7 @@ import (
 	"github.com/formthefog/formation/internal/lists"
 )
 
-// Fleet is the input of the policy for nodes. *crdt.View implements it.
+// Fleet is the input for the peers of nodes. *crdt.View implements it.
 type Fleet interface {
 	Nodes() []crdt.Node // members only, sorted by key
 	Devices(owner stmt.Key) []crdt.Device

@@ -44,14 +44,14 @@ func (r Recovery) String() string { return [...]string{"whole", "cut", "absent",
 type stateLog struct {
 	fsys fileSystem
 
-	mu     sync.Mutex // guards all below
+	mu     sync.Mutex // protects all below
 	f      file
 	size   int64 // bytes of complete frames
 	failed error
 	extent extent // as last written
 
 	syncMu sync.Mutex // one sync at a time; taken before mu
-	synced int64      // guarded by mu
+	synced int64      // protected by mu
 }
 
 // logDamage describes a log that is not whole.

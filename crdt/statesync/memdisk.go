@@ -18,7 +18,7 @@ type Disk struct {
 	off          bool                    // after Kill or LosePower, every operation fails
 }
 
-// fileContent is guarded by Disk.mu.
+// fileContent is protected by Disk.mu.
 type fileContent struct {
 	data   []byte
 	synced int // bytes that survive a power loss

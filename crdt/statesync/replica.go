@@ -79,7 +79,7 @@ type Replica struct {
 	lock io.Closer
 
 	ownMu         sync.Mutex // serialises writes of this node's registers; taken before mu
-	mu            sync.Mutex // guards state, own and the order of log appends
+	mu            sync.Mutex // protects state, own and the order of log appends
 	state         crdt.Local
 	own           crdt.Publisher
 	unpublishable string // the last logged error about claims that cannot be published

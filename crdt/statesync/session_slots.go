@@ -45,7 +45,7 @@ type sessionSlot struct {
 	peer   peer.ID
 	began  time.Time
 	stop   func()
-	credit time.Duration // guarded by sessionSlots.mu
+	credit time.Duration // protected by sessionSlots.mu
 	moved  int           // bytes of the finished rounds
 }
 

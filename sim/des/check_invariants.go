@@ -18,7 +18,7 @@ const (
 	PromisesFit   Invariant = "promises-fit"              // no node reserves more than it has
 	OneReplica    Invariant = "one-replica-a-node"        // two replicas of an instance never share a node
 	OneKeeper     Invariant = "one-keeper-by-equal-views" // nodes with equal views agree on a slot's holder
-	FencedOnce    Invariant = "fenced-runs-once"          // a leased instance never runs twice
+	LeasedOnce    Invariant = "fenced-runs-once"          // a leased instance never runs twice
 	Believed      Invariant = "honest-is-believed"        // no node refuses an honest statement
 	Refused       Invariant = "damaged-is-refused"        // all nodes refuse damaged and forged statements
 	Resynced      Invariant = "asks-after-sleep"          // a node that slept synchronises before it plans
@@ -68,20 +68,20 @@ func (s *Sim) Executing(slot plan.Slot) []int {
 }
 
 func (s *Sim) indexContracts() {
-	s.hasContracts, s.fenced = false, nil
+	s.hasContracts, s.leased = false, nil
 	for _, o := range s.owners {
 		for _, spec := range o.author.Instances() {
 			s.hasContracts = s.hasContracts || len(spec.Voters) > 0
 			if spec.Partition == appspec.PartitionFence {
-				s.fenced = append(s.fenced, spec.ID)
+				s.leased = append(s.leased, spec.ID)
 			}
 		}
 	}
 }
 
-// checkFences checks, after every event, that no leased instance has two executing VMs.
-func (s *Sim) checkFences() {
-	for _, id := range s.fenced {
+// checkLeases checks, after every event, that no leased instance has two executing VMs.
+func (s *Sim) checkLeases() {
+	for _, id := range s.leased {
 		on := s.Executing(plan.Slot{Instance: id})
 		if len(on) < 2 {
 			delete(s.checks.doubled, id)
@@ -89,7 +89,7 @@ func (s *Sim) checkFences() {
 		}
 		if !s.checks.doubled[id] {
 			s.checks.doubled[id] = true
-			s.reportBroken(FencedOnce, "fenced instance %.8s runs on %v at once", id, on)
+			s.reportBroken(LeasedOnce, "leased instance %.8s runs on %v at once", id, on)
 		}
 	}
 }
@@ -116,8 +116,8 @@ func (s *Sim) CheckConnected() {
 	for len(left) > 0 {
 		at := left[len(left)-1]
 		left = left[:len(left)-1]
-		for k := range s.mesh.Degree(at) {
-			if o := s.mesh.Peer(at, k); !seen[o] && s.nodes[o].isUp {
+		for k := range s.routers.Degree(at) {
+			if o := s.routers.Peer(at, k); !seen[o] && s.nodes[o].isUp {
 				seen[o] = true
 				left = append(left, o)
 			}
@@ -125,7 +125,7 @@ func (s *Sim) CheckConnected() {
 	}
 	for _, n := range s.nodes {
 		if !seen[n.i] && s.shouldBeConnected(n) {
-			s.reportBroken(Connected, "%v has been up for %v and has %d connections, but none leads to the rest of the swarm", n, s.now-n.startedAt, s.mesh.Degree(n.i))
+			s.reportBroken(Connected, "%v has been up for %v and has %d connections, but none leads to the rest of the swarm", n, s.now-n.startedAt, s.routers.Degree(n.i))
 			return
 		}
 	}

@@ -17,7 +17,7 @@ func (s *Sim) Placement() map[plan.Slot][]int {
 	out := map[plan.Slot][]int{}
 	for i, n := range s.nodes {
 		for _, id := range slices.Sorted(maps.Keys(n.vms)) {
-			if v := n.vms[id]; v.run && v.goneAt == 0 && v.upAt <= s.now && (!v.Fenced || n.isExecuting(v)) {
+			if v := n.vms[id]; v.run && v.goneAt == 0 && v.upAt <= s.now && (!v.Leased || n.isExecuting(v)) {
 				out[v.Slot] = append(out[v.Slot], i)
 			}
 		}
@@ -36,7 +36,7 @@ func (s *Sim) UnservedBut(exempt map[string]bool) []string {
 	for _, i := range s.Honest() {
 		n := s.nodes[i]
 		for _, id := range slices.Sorted(maps.Keys(n.vms)) {
-			if v := n.vms[id]; v.run && v.upAt <= s.now && (!v.Fenced || n.isExecuting(v)) {
+			if v := n.vms[id]; v.run && v.upAt <= s.now && (!v.Leased || n.isExecuting(v)) {
 				running[v.Slot] = append(running[v.Slot], i)
 			}
 		}

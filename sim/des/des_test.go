@@ -335,29 +335,29 @@ func TestConnectionsFollowTheNodes(t *testing.T) {
 	s := runTwice(t, Config{Seed: 21, Nodes: nodes, Net: NetConfig{Regions: true, Loss: 0.02}}, func(s *Sim) {
 		s.Boot(Workload{Instances: 10, Replicas: 1})
 		s.Run(10 * time.Second)
-		peers := s.mesh.Peers(victim)
+		peers := s.routers.Peers(victim)
 		s.Crash(victim, true)
 		s.Run(idleAfter - time.Second)
 		for _, p := range peers {
-			if !s.mesh.Connected(p, victim) {
+			if !s.routers.Connected(p, victim) {
 				t.Errorf("n%d dropped its connection to the crashed n%d before the idle timeout", p, victim)
 			}
 		}
 		s.Run(10 * time.Second)
 		for _, p := range peers {
-			if s.mesh.Connected(p, victim) || s.mesh.Degree(p) < wantPeers {
-				t.Errorf("n%d has %d peers, still connected to the dead node = %v; want enough peers, all alive", p, s.mesh.Degree(p), s.mesh.Connected(p, victim))
+			if s.routers.Connected(p, victim) || s.routers.Degree(p) < wantPeers {
+				t.Errorf("n%d has %d peers, still connected to the dead node = %v; want enough peers, all alive", p, s.routers.Degree(p), s.routers.Connected(p, victim))
 			}
 		}
 		s.Start(victim)
 		s.Run(5 * time.Second)
-		if s.mesh.Degree(victim) < wantPeers || len(s.mesh.Of(victim)) == 0 {
-			t.Errorf("the restarted node has too few peers: %d connected, %d in its gossip mesh", s.mesh.Degree(victim), len(s.mesh.Of(victim)))
+		if s.routers.Degree(victim) < wantPeers || len(s.routers.GossipMeshOf(victim)) == 0 {
+			t.Errorf("the restarted node has too few peers: %d connected, %d in its gossip mesh", s.routers.Degree(victim), len(s.routers.GossipMeshOf(victim)))
 		}
 	})
 	for i := range int32(nodes) {
-		for _, p := range s.mesh.Of(i) {
-			if !s.mesh.Connected(i, p) || !s.mesh.Connected(p, i) {
+		for _, p := range s.routers.GossipMeshOf(i) {
+			if !s.routers.Connected(i, p) || !s.routers.Connected(p, i) {
 				t.Errorf("n%d has n%d in its gossip mesh without a connection", i, p)
 			}
 		}
@@ -369,7 +369,7 @@ func TestASplitEndsConnections(t *testing.T) {
 	testtier.NeedSlow(t)
 	over := func(s *Sim) (n int) {
 		for i := range int32(40) {
-			for _, p := range s.mesh.Peers(i) {
+			for _, p := range s.routers.Peers(i) {
 				if i < 20 && p >= 20 {
 					n++
 				}
@@ -392,7 +392,7 @@ func TestASplitEndsConnections(t *testing.T) {
 		s.Run(20 * time.Second)
 		few := 0
 		for i := range int32(40) {
-			if s.mesh.Degree(i) < wantPeers {
+			if s.routers.Degree(i) < wantPeers {
 				few++
 			}
 		}

@@ -27,7 +27,7 @@
 //
 //   - Network: delay, loss, duplication, damage and cuts. On a stream, a loss only delays that
 //     message by QUIC's timeout, and blocks nothing behind it.
-//   - Gossip (package gossip): gossipsub's meshes, GRAFT, PRUNE, IHAVE and IWANT, on one topic.
+//   - Gossip (package gossip): gossip meshes, GRAFT, PRUNE, IHAVE and IWANT, on one topic.
 //   - Connections: diallers are random. An idle connection ends after 30 seconds, and a node with
 //     few peers dials others. Streams other than gossip need no connection.
 //   - Disks: a crash loses what is not synced. A voter syncs its vote before it answers.
@@ -35,7 +35,7 @@
 //   - Packs: a node with a complete pack shares its bandwidth among the nodes that fetch it.
 //   - Copies: a simpler service than production's carries the decisions of package copyrules. A copy
 //     arrives in one message, every write is synced at once, and the owner never overrides.
-//   - VMs: they take a random time to boot and to stop. A shim pauses a fenced VM up to two seconds
+//   - VMs: they take a random time to boot and to stop. A shim pauses a leased VM up to two seconds
 //     late, and before the guest resumes after its host has slept.
 //
 // A [Mutant] breaks one mechanism on purpose, to show that the invariants notice.

@@ -79,7 +79,7 @@ func (s *Sim) Equivocate(i int, a, b crdt.Resources) {
 		s.engineError("liar %v: %v", n, err)
 		return
 	}
-	peers := s.mesh.Peers(n.i)
+	peers := s.routers.Peers(n.i)
 	half := len(peers) / 2
 	n.sendLie(one, peers[:half])
 	n.sendLie([]stmt.Verified{twin}, peers[half:])
@@ -91,7 +91,7 @@ func (s *Sim) Boast(i int, total crdt.Resources) {
 	n := s.nodes[i]
 	node := n.nodeRecord()
 	node.Total = total
-	n.sendLie(n.registerLie(n.regs.Node(n.shared.state, node)), s.mesh.Peers(n.i))
+	n.sendLie(n.registerLie(n.regs.Node(n.shared.state, node)), s.routers.Peers(n.i))
 	s.Seen["a node boasted"]++
 }
 
@@ -117,7 +117,7 @@ func (s *Sim) Usurp(i int, slots []plan.Slot) {
 		claims = append(claims, c)
 	}
 	for vs := range slices.Chunk(n.registerLie(n.regs.Claims(n.shared.state, claims)), gossipBatch) {
-		n.sendLie(vs, s.mesh.Peers(n.i))
+		n.sendLie(vs, s.routers.Peers(n.i))
 	}
 	s.Seen["a node usurped"]++
 }
@@ -131,7 +131,7 @@ func (s *Sim) Replay(i, count int, rng *rand.Rand) {
 		vs = append(vs, log[rng.IntN(len(log))])
 	}
 	for part := range slices.Chunk(vs, gossipBatch) {
-		n.sendLie(part, s.mesh.Peers(n.i))
+		n.sendLie(part, s.routers.Peers(n.i))
 	}
 	s.Seen["a node replayed"]++
 }
@@ -156,7 +156,7 @@ func (s *Sim) Forge(i int, rng *rand.Rand) {
 			continue
 		}
 		raw := bytes.Replace(st.Raw, st.Author[:], victim[:], 1)
-		for _, o := range s.mesh.Peers(n.i) {
+		for _, o := range s.routers.Peers(n.i) {
 			s.sendDatagram(Gossip, len(raw), event{kind: evGossip, node: o, from: n.i, a: 1, load: forged{raw}})
 		}
 		s.Seen["a node forged"]++

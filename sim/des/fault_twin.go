@@ -54,7 +54,7 @@ func (s *Sim) Clone() (original int, ok bool) {
 }
 
 // retireTwin removes a host that yielded to its twin. Its daemon stops planning and closes all
-// connections, and its fenced VMs pause at once.
+// connections, and its leased VMs pause at once.
 func (s *Sim) retireTwin(n *node) {
 	if !n.isUp {
 		return

@@ -28,7 +28,7 @@ const anyPeer = -1
 // changes no earlier node's choice.
 func (n *node) drawLinks() {
 	s := n.sim
-	rng := chance.Stream(s.cfg.Seed, useMesh, uint64(n.i))
+	rng := chance.Stream(s.cfg.Seed, useConnections, uint64(n.i))
 	for range min(wantPeers, int(n.i)) {
 		for {
 			o := int32(rng.IntN(int(n.i)))
@@ -46,16 +46,16 @@ func (n *node) drawLinks() {
 func (n *node) connectAfterStart(settled bool) {
 	s := n.sim
 	for _, o := range n.formerPeers {
-		s.mesh.Disconnect(s.now, n.i, o)
+		s.routers.Disconnect(s.now, n.i, o)
 	}
 	n.formerPeers = nil
-	s.mesh.Up(s.now, n.i)
+	s.routers.Up(s.now, n.i)
 	for _, o := range n.links {
 		if !settled {
 			n.schedule(dialDelay.draw(n.rng), evDial, int64(o), 0, nil)
 		} else if s.nodes[o].isUp {
 			// The node with the higher number is the dialler.
-			s.mesh.Connect(s.now, max(n.i, o), min(n.i, o))
+			s.routers.Connect(s.now, max(n.i, o), min(n.i, o))
 		}
 	}
 }
@@ -63,14 +63,14 @@ func (n *node) connectAfterStart(settled bool) {
 // dropOffSilently ends n's connections without notice. Its peers find out after idleAfter.
 func (n *node) dropOffSilently() {
 	s, life := n.sim, n.life
-	n.formerPeers = s.mesh.Peers(n.i)
-	s.mesh.Down(n.i)
+	n.formerPeers = s.routers.Peers(n.i)
+	s.routers.Down(n.i)
 	s.Do(idleAfter, func() {
 		if n.life != life || n.isUp {
 			return
 		}
 		for _, o := range n.formerPeers {
-			s.mesh.Disconnect(s.now, n.i, o)
+			s.routers.Disconnect(s.now, n.i, o)
 			s.nodes[o].refillPeers()
 		}
 		n.formerPeers = nil
@@ -78,7 +78,7 @@ func (n *node) dropOffSilently() {
 }
 
 func (n *node) refillPeers() {
-	if n.isUp && !n.isSeekingPeer && n.sim.mesh.Degree(n.i) < min(wantPeers, len(n.sim.nodes)-1) {
+	if n.isUp && !n.isSeekingPeer && n.sim.routers.Degree(n.i) < min(wantPeers, len(n.sim.nodes)-1) {
 		n.isSeekingPeer = true
 		n.schedule(dialDelay.draw(n.rng), evDial, anyPeer, 0, nil)
 	}
@@ -94,9 +94,9 @@ func (n *node) dialPeer(peer int32, tries int64) {
 		return
 	}
 	switch {
-	case s.mesh.Connected(n.i, peer) && s.mesh.Connected(peer, n.i):
+	case s.routers.Connected(n.i, peer) && s.routers.Connected(peer, n.i):
 	case s.nodes[peer].isUp && !s.nodes[peer].isAsleep(s.now) && s.net.canReachBothWays(n.i, peer):
-		s.mesh.Connect(s.now, n.i, peer)
+		s.routers.Connect(s.now, n.i, peer)
 	case tries+1 < maxDialAttempts:
 		n.schedule(n.backOff(tries), evDial, int64(peer), tries+1, nil)
 	}
@@ -113,13 +113,13 @@ func (n *node) findPeer(tries int64) {
 	n.isSeekingPeer = false
 	for range findTries {
 		o := int32(n.rng.IntN(len(s.nodes)))
-		if o != n.i && s.nodes[o].isUp && !s.nodes[o].isAsleep(s.now) && s.net.canReachBothWays(n.i, o) && !s.mesh.Connected(n.i, o) {
-			s.mesh.Connect(s.now, n.i, o)
+		if o != n.i && s.nodes[o].isUp && !s.nodes[o].isAsleep(s.now) && s.net.canReachBothWays(n.i, o) && !s.routers.Connected(n.i, o) {
+			s.routers.Connect(s.now, n.i, o)
 			n.refillPeers()
 			return
 		}
 	}
-	if s.mesh.Degree(n.i) < min(wantPeers, len(s.nodes)-1) {
+	if s.routers.Degree(n.i) < min(wantPeers, len(s.nodes)-1) {
 		n.isSeekingPeer = true
 		n.schedule(n.backOff(tries), evDial, anyPeer, tries+1, nil)
 	}
@@ -135,8 +135,8 @@ func (s *Sim) reachabilityChanged() {
 	}
 	var apart []pair
 	for _, n := range s.nodes {
-		for k := range s.mesh.Degree(n.i) {
-			if o := s.mesh.Peer(n.i, k); n.i < o && !s.net.canReachBothWays(n.i, o) {
+		for k := range s.routers.Degree(n.i) {
+			if o := s.routers.Peer(n.i, k); n.i < o && !s.net.canReachBothWays(n.i, o) {
 				apart = append(apart, pair{n.i, o})
 			}
 		}
@@ -144,7 +144,7 @@ func (s *Sim) reachabilityChanged() {
 	s.Do(idleAfter, func() {
 		for _, p := range apart {
 			if !s.net.canReachBothWays(p.from, p.to) {
-				s.mesh.Disconnect(s.now, p.from, p.to)
+				s.routers.Disconnect(s.now, p.from, p.to)
 				s.nodes[p.from].refillPeers()
 				s.nodes[p.to].refillPeers()
 			}

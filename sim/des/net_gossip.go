@@ -69,12 +69,12 @@ type gossipPayload interface {
 }
 
 func (n *node) gossipToAll(what gossipPayload, size int) {
-	n.sim.mesh.Publish(n.sim.now, n.i, &gossip.Message{Load: what, Size: size})
+	n.sim.routers.Publish(n.sim.now, n.i, &gossip.Message{Load: what, Size: size})
 }
 
 // gossipTo sends a payload to the given nodes, connected or not.
 func (n *node) gossipTo(what gossipPayload, size int, to []int32) {
-	n.sim.mesh.PublishTo(n.sim.now, n.i, &gossip.Message{Load: what, Size: size}, to)
+	n.sim.routers.PublishTo(n.sim.now, n.i, &gossip.Message{Load: what, Size: size}, to)
 }
 
 // gossipBatch is the number of statements in one message (crdt).
@@ -123,7 +123,7 @@ func (n *node) receiveGossip(e *event) {
 	case forged:
 		n.receiveForged(m)
 	case gossip.Packet:
-		n.sim.mesh.Handle(n.sim.now, m)
+		n.sim.routers.Handle(n.sim.now, m)
 	}
 }
 

@@ -101,7 +101,7 @@ func (s *Sim) addNode() *node {
 	s.index[n.key] = i
 	s.nodes = append(s.nodes, n)
 	s.net.addNode()
-	s.mesh.Add(chance.Stream(s.cfg.Seed, useRouter, uint64(i)))
+	s.routers.Add(chance.Stream(s.cfg.Seed, useRouter, uint64(i)))
 	n.drawLinks()
 	return n
 }
@@ -227,7 +227,7 @@ func (n *node) handleEvent(e *event) {
 	case evGossip:
 		n.receiveGossip(e)
 	case evHint, evControl, evBeat:
-		n.sim.mesh.Handle(n.sim.now, e.load.(gossip.Packet))
+		n.sim.routers.Handle(n.sim.now, e.load.(gossip.Packet))
 	case evDial:
 		n.dialPeer(int32(e.a), e.b)
 	case evGive:

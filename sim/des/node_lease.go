@@ -74,7 +74,7 @@ func (n *node) stepLeases() {
 	if n.tenant.Idle() {
 		return
 	}
-	out := n.tenant.Step(now, n.fencedVMs(), func() uint64 { return n.rng.Uint64() >> 1 })
+	out := n.tenant.Step(now, n.leasedVMs(), func() uint64 { return n.rng.Uint64() >> 1 })
 	n.sendLeaseRequests(out.Asks)
 	for _, e := range out.Tell {
 		n.schedule(shimDelay.draw(n.rng), evExtend, int64(e.Until), 0, e)
@@ -85,10 +85,10 @@ func (n *node) stepLeases() {
 	}
 }
 
-func (n *node) fencedVMs() map[string]leasing.VM {
+func (n *node) leasedVMs() map[string]leasing.VM {
 	out := make(map[string]leasing.VM, len(n.vms))
 	for id, v := range n.vms {
-		out[id] = leasing.VM{IsLeased: v.Fenced, HeldUntil: v.leaseEndsAt, Stopped: v.statusOn(n).Phase == plan.VMStopped}
+		out[id] = leasing.VM{IsLeased: v.Leased, HeldUntil: v.leaseEndsAt, Stopped: v.statusOn(n).Phase == plan.VMStopped}
 	}
 	return out
 }
@@ -96,7 +96,7 @@ func (n *node) fencedVMs() map[string]leasing.VM {
 func (n *node) applyExtension(e leasing.Extension) {
 	n.tenant.Told(e)
 	v := n.vms[e.VM]
-	if v == nil || !v.run || !v.Fenced || e.Until <= v.leaseEndsAt {
+	if v == nil || !v.run || !v.Leased || e.Until <= v.leaseEndsAt {
 		return
 	}
 	if v.upAt != never && v.leaseEndsAt != 0 && !n.isExecuting(v) {

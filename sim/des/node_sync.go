@@ -22,12 +22,12 @@ func (n *node) syncWithPeer(peer int32) {
 	s := n.sim
 	if peer < 0 {
 		n.schedule(s.cfg.SyncInterval/2+time.Duration(n.rng.Int64N(int64(s.cfg.SyncInterval))), evSync, -1, 0, nil)
-		most := s.mesh.Degree(n.i)
+		most := s.routers.Degree(n.i)
 		if most == 0 {
 			n.proceedAlone()
 			return
 		}
-		peer = s.mesh.Peer(n.i, n.rng.IntN(most))
+		peer = s.routers.Peer(n.i, n.rng.IntN(most))
 	}
 	if s.cfg.Mutant == AsksNobody && n.isSynced {
 		return
@@ -63,7 +63,7 @@ const equalFrame = 46
 // isAlone reports whether all of n's connected and remembered peers are unreachable.
 func (n *node) isAlone() bool {
 	isNear := func(o int32) bool { return n.sim.nodes[o].isUp && n.sim.net.canReach(n.i, o) }
-	return !slices.ContainsFunc(append(n.sim.mesh.Peers(n.i), n.links...), isNear)
+	return !slices.ContainsFunc(append(n.sim.routers.Peers(n.i), n.links...), isNear)
 }
 
 func (n *node) proceedAlone() {

@@ -36,7 +36,7 @@ func (n *node) syncVMs(want []plan.VM) {
 		d := cfg.Boot.draw(n.rng)
 		v.startedAt, v.upAt, v.downAt, v.goneAt, v.leaseEndsAt = now, now+d, 0, 0, 0
 		v.pauseDelay = n.drawPauseDelay()
-		if v.Fenced || v.Copied {
+		if v.Leased || v.Copied {
 			v.upAt = never // it boots when it gets the lease, or its node is the holder
 			return
 		}
@@ -94,7 +94,7 @@ func (n *node) isExecuting(v *vm) bool {
 		return false
 	case !v.run && v.downAt <= now, v.Copied && v.upAt == never:
 		return false
-	case !v.Fenced || n.clock.readAt(now) < v.leaseEndsAt:
+	case !v.Leased || n.clock.readAt(now) < v.leaseEndsAt:
 		return true
 	}
 	ended := n.clock.timeOf(v.leaseEndsAt)
@@ -148,7 +148,7 @@ func (v *vm) statusOn(n *node) plan.VMStatus {
 	now := n.sim.now
 	st := plan.VMStatus{
 		Incarnation: v.Incarnation, Restart: v.Restart, Phase: plan.VMLaunching, Accel: "kvm",
-		StartedAt: n.wallClockAt(v.startedAt), Fenced: v.Fenced, Owner: v.owner,
+		StartedAt: n.wallClockAt(v.startedAt), Leased: v.Leased, Owner: v.owner,
 	}
 	switch {
 	case !v.run && v.downAt <= now:

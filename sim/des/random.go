@@ -14,7 +14,7 @@ const (
 	useLink
 	useDelay
 	useKey
-	useMesh
+	useConnections
 	useDetector
 	useWorld
 	useAuthor

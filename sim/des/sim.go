@@ -81,7 +81,7 @@ type Sim struct {
 	seq          uint64
 	queue        eventQueue
 	net          *network
-	mesh         *gossip.Mesh
+	routers      *gossip.Routers
 	pool         *statePool
 	trace        trace
 	nodes        []*node
@@ -97,7 +97,7 @@ type Sim struct {
 	nodeLists    []nodeList
 	checks       checks
 	hasContracts bool     // some instance has a contract other than keep
-	fenced       []string // IDs of the leased instances
+	leased       []string // IDs of the leased instances
 	watch        *watchState
 	firsts       uint64
 	resting      bool          // owners make no more changes
@@ -131,7 +131,7 @@ func New(cfg Config) *Sim {
 	s.root = stmt.KeyOf(s.rootKey)
 	s.network = stmt.NewNetworkID("sim", s.root)
 	s.pool = newPool(s)
-	s.mesh = gossip.New(gossip.Production(), gossipEnv{s}, func(a, b int32) float64 { return gossip.Nearness(s.net.minDelay(a, b)) })
+	s.routers = gossip.New(gossip.Production(), gossipEnv{s}, func(a, b int32) float64 { return gossip.Nearness(s.net.minDelay(a, b)) })
 	for range cfg.Nodes {
 		s.addNode()
 	}
@@ -227,12 +227,12 @@ func (s *Sim) runNextEvent() {
 	if e.node < 0 {
 		s.trace.addEvent(&e)
 		e.load.(func())()
-		s.checkFences()
+		s.checkLeases()
 		s.reportChanges()
 		return
 	}
 	n := s.nodes[e.node]
-	defer s.checkFences()
+	defer s.checkLeases()
 	switch {
 	case e.kind == evResume:
 	case e.kind.isMessage():

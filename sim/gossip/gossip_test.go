@@ -102,7 +102,7 @@ func TestAStatementIsEverywhereSoon(t *testing.T) {
 	}
 }
 
-// A mesh that is chosen without scores is slower.
+// A gossip mesh that is chosen without scores is slower.
 func TestNearnessMakesTheDifference(t *testing.T) {
 	with := withMessages(wan(200, 7), 100, 2*time.Second)
 	without := with
@@ -127,9 +127,9 @@ func TestSendsAreFlat(t *testing.T) {
 	}
 }
 
-// Peers request what their mesh did not deliver. Two cliques are connected, but no mesh spans them.
-func TestIWantBringsWhatTheMeshDoesNot(t *testing.T) {
-	const half = 13 // over Dhi: a clique's mesh is full
+// Peers request what their gossip mesh did not deliver. Two cliques are connected, but no gossip mesh spans them.
+func TestIWantBringsWhatTheGossipMeshDoesNot(t *testing.T) {
+	const half = 13 // over Dhi: a clique's gossip mesh is full
 	swarm := gossip.Trial{
 		Params: gossip.Production(), Nodes: 2 * half, Seed: 1, Settle: 5 * time.Minute, Rest: 10 * time.Second,
 		Delay: func(a, b int32) time.Duration { return time.Millisecond },
@@ -178,10 +178,10 @@ func TestIDontWantSparesCopies(t *testing.T) {
 	}
 }
 
-// For any graph and loss, meshes contain only connected peers and not too many, and two runs are
+// For any graph and loss, gossip meshes contain only connected peers and not too many, and two runs are
 // equal. A message reaches all nodes, unless some node has so many peers that it prunes them. (A
 // pruned peer without other peers then depends on random IHAVEs, as in the library.)
-func TestMeshesHold(t *testing.T) {
+func TestGossipMeshesHold(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		swarm := gossip.Trial{
 			Params: gossip.Production(), Nodes: rapid.IntRange(2, 40).Draw(t, "nodes"), Seed: rapid.Uint64().Draw(t, "seed"),
@@ -213,13 +213,13 @@ func TestMeshesHold(t *testing.T) {
 			t.Fatalf("%d deliveries missing", f.Missing)
 		}
 		for i := range int32(swarm.Nodes) {
-			for _, p := range r.Meshes[i] {
+			for _, p := range r.GossipMeshes[i] {
 				if !linked[[2]int32{i, p}] && !linked[[2]int32{p, i}] {
 					t.Fatalf("node %d has node %d in its gossip mesh without a connection", i, p)
 				}
 			}
-			if len(r.Meshes[i]) > swarm.Dhi+8 { // more outbound peers may graft within a heartbeat
-				t.Fatalf("%d meshes with %d", i, len(r.Meshes[i]))
+			if len(r.GossipMeshes[i]) > swarm.Dhi+8 { // more outbound peers may graft within a heartbeat
+				t.Fatalf("%d has in its gossip mesh %d", i, len(r.GossipMeshes[i]))
 			}
 		}
 		if again := swarm.Run(); again.Sends != r.Sends {

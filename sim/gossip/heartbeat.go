@@ -17,16 +17,18 @@ const (
 
 // currentTick returns the number of a router's last heartbeat, counted from 0, even if it was
 // skipped.
-func (g *Mesh) currentTick(now time.Duration, n *router) int64 {
+func (g *Routers) currentTick(now time.Duration, n *router) int64 {
 	if now < n.start {
 		return -1
 	}
 	return int64((now - n.start) / g.Heartbeat)
 }
 
-func (g *Mesh) scheduleNextBeat(now time.Duration, n *router) { g.beatAt(n, g.currentTick(now, n)+1) }
+func (g *Routers) scheduleNextBeat(now time.Duration, n *router) {
+	g.beatAt(n, g.currentTick(now, n)+1)
+}
 
-func (g *Mesh) beatAt(n *router, tick int64) {
+func (g *Routers) beatAt(n *router, tick int64) {
 	at := n.start + time.Duration(tick)*g.Heartbeat
 	if n.up && (n.beat == 0 || at < n.beat) {
 		n.beat = at
@@ -34,54 +36,54 @@ func (g *Mesh) beatAt(n *router, tick int64) {
 	}
 }
 
-func (g *Mesh) wakeIfNeeded(now time.Duration, n *router) {
+func (g *Routers) wakeIfNeeded(now time.Duration, n *router) {
 	if n.up && g.needsRepair(n) {
 		g.scheduleNextBeat(now, n)
 	}
 }
 
-// needsRepair reports whether a heartbeat would try to change the mesh.
-func (g *Mesh) needsRepair(n *router) bool {
-	l := len(n.mesh)
+// needsRepair reports whether a heartbeat would try to change the gossip mesh.
+func (g *Routers) needsRepair(n *router) bool {
+	l := len(n.gossipMesh)
 	if l < g.Dlo && l < len(n.conns) || l >= g.Dhi {
 		return true
 	}
-	inMesh, outside := n.countOutbound()
-	return l >= g.Dlo && inMesh < g.Dout && outside > 0
+	inside, outside := n.countOutbound()
+	return l >= g.Dlo && inside < g.Dout && outside > 0
 }
 
-// countOutbound counts the peers that n has dialled, in its mesh and outside.
-func (n *router) countOutbound() (inMesh, outside int) {
+// countOutbound counts the peers that n has dialled, in its gossip mesh and outside.
+func (n *router) countOutbound() (inside, outside int) {
 	for _, c := range n.conns {
 		switch {
 		case !c.outbound:
-		case slices.Contains(n.mesh, c.peer):
-			inMesh++
+		case slices.Contains(n.gossipMesh, c.peer):
+			inside++
 		default:
 			outside++
 		}
 	}
-	return inMesh, outside
+	return inside, outside
 }
 
-func (g *Mesh) runHeartbeat(now time.Duration, n *router) {
+func (g *Routers) runHeartbeat(now time.Duration, n *router) {
 	tick := g.currentTick(now, n)
 	n.beat = 0
 	if tick%clearEvery == 0 {
 		n.backoff = slices.DeleteFunc(n.backoff, func(b backoff) bool { return b.until+slack*g.Heartbeat < now })
 	}
-	if len(n.mesh) < g.Dlo {
-		g.graftPeers(n, g.D-len(n.mesh), func(conn) bool { return true })
+	if len(n.gossipMesh) < g.Dlo {
+		g.graftPeers(n, g.D-len(n.gossipMesh), func(conn) bool { return true })
 	}
-	if len(n.mesh) >= g.Dhi {
-		g.pruneMesh(now, n)
+	if len(n.gossipMesh) >= g.Dhi {
+		g.pruneGossipMesh(now, n)
 	}
-	if len(n.mesh) >= g.Dlo {
+	if len(n.gossipMesh) >= g.Dlo {
 		if out, _ := n.countOutbound(); out < g.Dout {
 			g.graftPeers(n, g.Dout-out, func(c conn) bool { return c.outbound })
 		}
 	}
-	if tick%int64(g.Opportunistic.Ticks) == 0 && len(n.mesh) > 1 {
+	if tick%int64(g.Opportunistic.Ticks) == 0 && len(n.gossipMesh) > 1 {
 		g.graftOpportunistically(n)
 	}
 	g.sendIHave(n, tick)
@@ -96,24 +98,24 @@ func (g *Mesh) runHeartbeat(now time.Duration, n *router) {
 }
 
 // graftPeers grafts up to k random peers that pass ok.
-func (g *Mesh) graftPeers(n *router, k int, ok func(conn) bool) {
+func (g *Routers) graftPeers(n *router, k int, ok func(conn) bool) {
 	var from []int32
 	for _, c := range n.conns {
-		if ok(c) && !slices.Contains(n.mesh, c.peer) && !n.hasBackoffEntry(c.peer) && g.score(n.i, c.peer) >= 0 {
+		if ok(c) && !slices.Contains(n.gossipMesh, c.peer) && !n.hasBackoffEntry(c.peer) && g.score(n.i, c.peer) >= 0 {
 			from = append(from, c.peer)
 		}
 	}
 	n.rng.Shuffle(len(from), func(i, j int) { from[i], from[j] = from[j], from[i] })
 	for _, p := range from[:min(k, len(from))] {
-		n.mesh = append(n.mesh, p)
+		n.gossipMesh = append(n.gossipMesh, p)
 		g.sendControl(Graft, n.i, p)
 	}
 }
 
-// pruneMesh prunes the mesh to D peers: the best Dscore, and random others, with at least Dout
+// pruneGossipMesh prunes the gossip mesh to D peers: the best Dscore, and random others, with at least Dout
 // outbound connections among them.
-func (g *Mesh) pruneMesh(now time.Duration, n *router) {
-	list := slices.Clone(n.mesh)
+func (g *Routers) pruneGossipMesh(now time.Duration, n *router) {
+	list := slices.Clone(n.gossipMesh)
 	shuffle := func(l []int32) { n.rng.Shuffle(len(l), func(i, j int) { l[i], l[j] = l[j], l[i] }) }
 	shuffle(list)
 	slices.SortStableFunc(list, func(a, b int32) int { return cmp.Compare(g.score(n.i, b), g.score(n.i, a)) })
@@ -128,22 +130,22 @@ func (g *Mesh) pruneMesh(now time.Duration, n *router) {
 		list = append(front, slices.DeleteFunc(list, func(p int32) bool { return slices.Contains(front, p) })...)
 	}
 	for _, p := range list[g.D:] {
-		n.removeFromMesh(p)
+		n.removeFromGossipMesh(p)
 		n.backOff(p, now+g.Backoff)
 		g.sendControl(Prune, n.i, p)
 	}
 }
 
-// graftOpportunistically grafts peers that score above the mesh's median, if that median is low.
-func (g *Mesh) graftOpportunistically(n *router) {
-	scores := lists.Map(n.mesh, func(p int32) float64 { return g.score(n.i, p) })
+// graftOpportunistically grafts peers that score above the gossip mesh's median, if that median is low.
+func (g *Routers) graftOpportunistically(n *router) {
+	scores := lists.Map(n.gossipMesh, func(p int32) float64 { return g.score(n.i, p) })
 	slices.Sort(scores)
 	if median := scores[len(scores)/2]; median < g.Opportunistic.Threshold {
 		g.graftPeers(n, g.Opportunistic.Grafts, func(c conn) bool { return g.score(n.i, c.peer) > median })
 	}
 }
 
-func (g *Mesh) sendIHave(n *router, tick int64) {
+func (g *Routers) sendIHave(n *router, tick int64) {
 	var ids []*Message
 	for _, c := range n.recent {
 		if tick-c.tick <= int64(g.Gossip) {
@@ -155,7 +157,7 @@ func (g *Mesh) sendIHave(n *router, tick int64) {
 	}
 	var to []int32
 	for _, c := range n.conns {
-		if !slices.Contains(n.mesh, c.peer) {
+		if !slices.Contains(n.gossipMesh, c.peer) {
 			to = append(to, c.peer)
 		}
 	}

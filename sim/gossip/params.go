@@ -6,14 +6,14 @@ import "time"
 type Params struct {
 	D, Dlo, Dhi, Dscore, Dout int
 	Dlazy                     int
-	Factor                    float64 // fraction of the peers outside the mesh that get IHAVE
+	Factor                    float64 // fraction of the peers outside the gossip mesh that get IHAVE
 	History, Gossip           int     // heartbeats for which a message is cached, and announced
 	Heartbeat, First          time.Duration
 	Backoff                   time.Duration // after a PRUNE
 	Retransmit                int           // of one message to one peer
 	IDontWant                 int           // smallest message that causes IDONTWANT, in bytes; 0: none
-	FloodPublish              bool          // to all peers, not to the mesh only
-	// Every Ticks heartbeats, if the mesh's median score is below Threshold, the router grafts
+	FloodPublish              bool          // to all peers, not to the gossip mesh only
+	// Every Ticks heartbeats, if the gossip mesh's median score is below Threshold, the router grafts
 	// Grafts peers that score above the median.
 	Opportunistic struct {
 		Ticks, Grafts int

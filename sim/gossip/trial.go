@@ -36,11 +36,11 @@ type Publication struct {
 type Result struct {
 	// Arrived is the delay of each message at each node: zero at its publisher, and negative if it
 	// never arrived.
-	Arrived [][]time.Duration
-	Sends   [kinds]uint64 // by Kind, since Settle
-	Bytes   [kinds]uint64
-	Meshes  [][]int32 // at the end
-	Degree  float64   // mean size of the meshes
+	Arrived      [][]time.Duration
+	Sends        [kinds]uint64 // by Kind, since Settle
+	Bytes        [kinds]uint64
+	GossipMeshes [][]int32 // at the end
+	Degree       float64   // mean size of the gossip meshes
 }
 
 // Spread has the median and 99th percentile of the time to reach one node, and all nodes.
@@ -74,26 +74,26 @@ func (r Result) PerNode(k Kind) float64 {
 
 type trial struct {
 	*Trial
-	mesh  *Mesh
-	rng   *rand.Rand
-	now   time.Duration
-	seq   uint64
-	queue arrivalQueue
-	res   Result
+	routers *Routers
+	rng     *rand.Rand
+	now     time.Duration
+	seq     uint64
+	queue   arrivalQueue
+	res     Result
 }
 
 // Run simulates the trial.
 func (t Trial) Run() Result {
 	r := &trial{Trial: &t, rng: rand.New(rand.NewPCG(t.Seed, 0x747269616c))}
-	r.mesh = New(t.Params, r, t.Score)
+	r.routers = New(t.Params, r, t.Score)
 	for i := range t.Nodes {
-		r.mesh.Add(rand.New(rand.NewPCG(t.Seed, uint64(i))))
+		r.routers.Add(rand.New(rand.NewPCG(t.Seed, uint64(i))))
 	}
 	for i := range t.Nodes {
-		r.mesh.Up(0, int32(i))
+		r.routers.Up(0, int32(i))
 	}
 	for _, e := range t.Edges {
-		r.mesh.Connect(0, e[0], e[1])
+		r.routers.Connect(0, e[0], e[1])
 	}
 	r.runUntil(t.Settle)
 	r.res.Sends, r.res.Bytes = [kinds]uint64{}, [kinds]uint64{}
@@ -102,12 +102,12 @@ func (t Trial) Run() Result {
 		there := slices.Repeat([]time.Duration{-1}, t.Nodes)
 		there[p.Node] = 0
 		r.res.Arrived = append(r.res.Arrived, there)
-		r.mesh.Publish(r.now, p.Node, &Message{Load: published{i, r.now}, Size: p.Size})
+		r.routers.Publish(r.now, p.Node, &Message{Load: published{i, r.now}, Size: p.Size})
 	}
 	r.runUntil(r.now + t.Rest)
 	for i := range t.Nodes {
-		r.res.Meshes = append(r.res.Meshes, r.mesh.Of(int32(i)))
-		r.res.Degree += float64(len(r.res.Meshes[i])) / float64(t.Nodes)
+		r.res.GossipMeshes = append(r.res.GossipMeshes, r.routers.GossipMeshOf(int32(i)))
+		r.res.Degree += float64(len(r.res.GossipMeshes[i])) / float64(t.Nodes)
 	}
 	return r.res
 }
@@ -122,7 +122,7 @@ func (t *trial) runUntil(end time.Duration) {
 	for len(t.queue) > 0 && t.queue[0].at <= end {
 		e := heap.Pop(&t.queue).(arrival)
 		t.now = e.at
-		t.mesh.Handle(t.now, e.p)
+		t.routers.Handle(t.now, e.p)
 	}
 	t.now = end
 }

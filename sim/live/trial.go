@@ -48,7 +48,7 @@ type trial struct {
 	running *errgroup.Group
 	nodes   []*p2p.Node
 
-	mu   sync.Mutex // guards the fields below
+	mu   sync.Mutex // protects the fields below
 	on   bool       // sends are being counted
 	sent []time.Time
 	res  gossip.Result

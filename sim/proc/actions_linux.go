@@ -291,7 +291,7 @@ func (r *run) shipThrough(ctx context.Context, o *owner, n *node, spec appspec.S
 	})
 	if err == nil {
 		o.named[spec.Name] = id
-		r.fenced[id] = spec.Partition == appspec.PartitionFence
+		r.leased[id] = spec.Partition == appspec.PartitionFence
 	}
 	return err
 }

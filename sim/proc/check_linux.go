@@ -46,7 +46,7 @@ func (r *run) checkAtEnd(ctx context.Context) error {
 		return err
 	}
 	if r.ticks != nil {
-		r.checkFences()
+		r.checkLeases()
 	}
 	for _, w := range r.Plan.Sometimes {
 		if r.seen[w] == 0 {

@@ -61,7 +61,7 @@ type fakeSwarm struct {
 func newFakeSwarm(t *testing.T, change func(node int, a answers)) fakeSwarm {
 	t.Helper()
 	r := runWithoutHost(2)
-	r.Note, r.res, r.seen, r.fenced = func(string, ...any) {}, &Result{}, map[string]int{}, map[string]bool{}
+	r.Note, r.res, r.seen, r.leased = func(string, ...any) {}, &Result{}, map[string]int{}, map[string]bool{}
 	root := stmt.Key{1}
 	r.network = stmt.NewNetworkID("x", root)
 	o := newOwner(1, 0)
@@ -128,7 +128,7 @@ func TestWrongAnswersAreFound(t *testing.T) {
 		}, []des.Invariant{Settles}},
 		{"two replicas of one slot", func(_ int, a answers) { a.replica(1)["slot"] = 0 }, []des.Invariant{Settles}},
 		{"a replica that is not ready", func(_ int, a answers) { a.replica(1)["ready"] = false }, []des.Invariant{Settles}},
-		{"a fenced instance with two replicas", func(_ int, a answers) {
+		{"a leased instance with two replicas", func(_ int, a answers) {
 			a.first()["spec"].(map[string]any)["partition"] = appspec.PartitionFence
 		}, []des.Invariant{Settles}},
 		{"a VM that belongs to no replica", func(i int, a answers) {
@@ -158,27 +158,27 @@ func TestWrongAnswersAreFound(t *testing.T) {
 
 // A leased instance fails if it ran on two nodes at once, or was never seen. Other instances may do
 // both.
-func TestFencesAreChecked(t *testing.T) {
+func TestLeasesAreChecked(t *testing.T) {
 	for _, c := range []struct {
 		name   string
-		fenced bool
+		leased bool
 		spans  [][3]float64 // node, from, to
 		want   []des.Invariant
 	}{
 		{"one after the other", true, [][3]float64{{0, 1, 5}, {1, 6, 9}}, nil},
-		{"at once", true, [][3]float64{{0, 1, 5}, {1, 4, 9}}, []des.Invariant{des.FencedOnce}},
-		{"at once, but not fenced", false, [][3]float64{{0, 1, 5}, {1, 4, 9}}, nil},
+		{"at once", true, [][3]float64{{0, 1, 5}, {1, 4, 9}}, []des.Invariant{des.LeasedOnce}},
+		{"at once, but not leased", false, [][3]float64{{0, 1, 5}, {1, 4, 9}}, nil},
 		{"never seen", true, nil, []des.Invariant{Settles}},
 	} {
 		r := newFakeSwarm(t, nil)
-		r.fenced[r.id], r.ticks = c.fenced, &tickWatcher{Pause: 2 * time.Second}
+		r.leased[r.id], r.ticks = c.leased, &tickWatcher{Pause: 2 * time.Second}
 		for _, s := range c.spans {
 			for x := s[1]; x <= s[2]; x++ {
 				at := r.began.Add(time.Duration(x * float64(time.Second)))
 				r.ticks.Ticked(int(s[0]), r.id, 0, at, at)
 			}
 		}
-		r.checkFences()
+		r.checkLeases()
 		r.expectBroken(t, c.name, c.want...)
 	}
 }

@@ -54,7 +54,7 @@ func Run(ctx context.Context, cfg Config) (res *Result, err error) {
 	p := cfg.Plan
 	r := &run{
 		Config: cfg, h: h, events: make(chan daemonEvent, 4*p.Nodes), seen: map[string]int{},
-		cuts: map[[2]int]bool{}, fenced: map[string]bool{}, loss: p.Network.Loss,
+		cuts: map[[2]int]bool{}, leased: map[string]bool{}, loss: p.Network.Loss,
 		res:      &Result{Scenario: p.Name, Tier: cfg.tierName(), Nodes: p.Nodes, Seed: p.Seed, Steps: len(p.Steps), Notes: []string{}, Bad: []des.Broken{}, Unknown: unknown},
 		observed: newObservations(p.Nodes),
 	}
@@ -107,7 +107,7 @@ type run struct {
 	seen         map[string]int
 	cuts         map[[2]int]bool // from, to
 	loss         float64
-	fenced       map[string]bool   // by instance ID
+	leased       map[string]bool   // by instance ID
 	ticks        *tickWatcher      // nil with fake VMs
 	appliedRules []string          // the last nft rules of each node
 	scheduled    []scheduledAction // sorted by time

@@ -140,18 +140,18 @@ func (r *run) wakeNode(n *node) error {
 	return nil
 }
 
-// checkFences checks, from the VMs' output, that no leased instance ever ran twice.
-func (r *run) checkFences() {
+// checkLeases checks, from the VMs' output, that no leased instance ever ran twice.
+func (r *run) checkLeases() {
 	for _, o := range r.owners {
 		for name, id := range o.named { // any order: entries are independent
-			if !r.fenced[id] {
+			if !r.leased[id] {
 				continue
 			}
 			if len(r.ticks.Spans(id)) == 0 {
 				r.reportBroken(Settles, "%s (%.8s) was never seen to run, so it cannot be checked for running twice", name, id)
 			}
 			for _, what := range r.ticks.Twice(id) {
-				r.reportBroken(des.FencedOnce, "%s (%.8s): %s", name, id, what)
+				r.reportBroken(des.LeasedOnce, "%s (%.8s): %s", name, id, what)
 			}
 		}
 	}

@@ -1,5 +1,5 @@
 # The original cannot answer its twin. Its replicas may be taken over meanwhile, as in any partition.
-about: a copy of a host starts while the original is cut off; no fenced instance runs twice
+about: a copy of a host starts while the original is cut off; no leased instance runs twice
 nodes: 12
 newcomers: 0.25
 workload: {instances: 12, replicas: 2, partition: fence, voters: 3}

@@ -1,6 +1,6 @@
 # A node's --data is copied, so two hosts run with its key. One copy starts 3 s after the original;
 # the other is two minutes old.
-about: copies of hosts start and take nothing over; no fenced instance runs twice
+about: copies of hosts start and take nothing over; no leased instance runs twice
 nodes: 12
 newcomers: 0.25
 workload: {instances: 12, replicas: 2, partition: fence, voters: 3}

@@ -1,6 +1,6 @@
 # Partitions start at every point of a lease (30 s). Clock rates differ by up to a sixth, and some
 # voters lose their disks. docs/explanation/partitions.md has the times.
-about: partitions, crashes, sleep and clock drift hit fenced instances; each runs on at most one host
+about: partitions, crashes, sleep and clock drift hit leased instances; each runs on at most one host
 nodes: 7
 network: {loss: 0.02, duplicate: 0.01, damage: 0.01}
 drift: 76923

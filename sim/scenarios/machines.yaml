@@ -1,5 +1,5 @@
 # With --tier vm the daemons, their VMs and their network are real.
-about: VMs outlive their daemon and restart elsewhere when their host dies; a fenced one runs only once
+about: VMs outlive their daemon and restart elsewhere when their host dies; a leased one runs only once
 nodes: 6
 tiers: [vm, des]
 workload: {instances: 1, replicas: 2, partition: fence, voters: 3, memory-mib: 256}

@@ -67,7 +67,7 @@ func (p *planner) tryBeside(s *appspec.Spec, claims []crdt.Claim, c crdt.Claim, 
 		return false
 	case s.Restores[c.Slot].ID != "":
 		return false
-	case s.Partition == appspec.PartitionFence || vm.Fenced || len(s.HeldFor) > 0 || c.AwaitsRestore(s):
+	case s.Partition == appspec.PartitionFence || vm.Leased || len(s.HeldFor) > 0 || c.AwaitsRestore(s):
 		return false
 	case slices.ContainsFunc(claims, func(o crdt.Claim) bool { return o.Slot != c.Slot && o.Ready && !p.World.isDead(o.Node) }):
 		return false // another replica serves meanwhile

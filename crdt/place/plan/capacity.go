@@ -165,7 +165,7 @@ func (p *planner) refuseChange(s *appspec.Spec, c crdt.Claim, why string) bool {
 		return true
 	case !exists:
 		return false
-	case s.Partition == appspec.PartitionFence && !vm.Fenced:
+	case s.Partition == appspec.PartitionFence && !vm.Leased:
 		p.releaseClaim(c, codes.ChangeRefused, reasonChangeRefused+why) // its shim would not pause it
 		return false
 	case s.Partition == appspec.PartitionFence:

@@ -39,7 +39,7 @@ func (p *planner) firstHandoverStep(r *slotRole, ordered bool) crdt.Handover {
 	case !r.status.MovesLive || !exists || vm.Phase == VMStopped || s.Phase == appspec.PhaseStopped:
 	case s.IsConfidential():
 		r.part.Restarts = "it is confidential"
-	case vm.Fenced:
+	case vm.Leased:
 		r.part.Restarts = "it has PARTITION fence"
 	case !vm.Ready:
 		r.part.Restarts = "its VM is not ready"

@@ -13,7 +13,7 @@ type VoterHealth struct {
 	Spec *appspec.Spec
 	Dead []stmt.Key // confirmed by this node, in the spec's order
 	Gone []stmt.Key // no longer member nodes, or away for so long that they do not count
-	Full []stmt.Key // under fence: alive, but unable to write their votes to disk
+	Full []stmt.Key // under PARTITION fence: alive, but unable to write their votes to disk
 }
 
 // Away returns the number of voters that cannot vote.

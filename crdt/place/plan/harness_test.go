@@ -76,7 +76,7 @@ type simVM struct {
 	at          time.Duration // booted or stopped since
 	pack        string
 	boots       int
-	fenced      bool
+	leased      bool
 	size        crdt.Resources
 	data        bool      // it was ready once, so there is something on its disk
 	wall        time.Time // the host's wall clock at that time
@@ -293,7 +293,7 @@ func (c *cluster) status(n *simNode) map[string]VMStatus {
 			vm.report(&s)
 		}
 		vm.data = vm.data || s.Ready
-		s.Fenced, s.Size, s.HasData = vm.fenced, vm.size, vm.data
+		s.Leased, s.Size, s.HasData = vm.leased, vm.size, vm.data
 		spec := c.specs[strings.TrimSuffix(id, id[strings.LastIndex(id, "-"):])]
 		n.volumes[id] = n.volumes[id] || s.Ready && hasVolumes(&spec)
 		s.HasVolumes = n.volumes[id]
@@ -388,7 +388,7 @@ func (c *cluster) syncVMs(n *simNode, want []VM) {
 				c.violate("n%d: keeps %s, which is not there", n.id, w.ID)
 			}
 			n.vms[w.ID] = &simVM{
-				incarnation: w.Incarnation, restart: w.Restart, run: w.Run, at: c.now, pack: w.Pack, boots: 1, wall: c.wall(n), fenced: w.Fenced,
+				incarnation: w.Incarnation, restart: w.Restart, run: w.Run, at: c.now, pack: w.Pack, boots: 1, wall: c.wall(n), leased: w.Leased,
 				size: place.Need(c.specs[w.Instance]),
 			}
 		case vm.restart != w.Restart || vm.run != w.Run:
@@ -397,7 +397,7 @@ func (c *cluster) syncVMs(n *simNode, want []VM) {
 			if !w.Keep {
 				vm.size = place.Need(c.specs[w.Instance])
 			}
-			vm.fenced = w.Fenced || w.Keep && vm.fenced
+			vm.leased = w.Leased || w.Keep && vm.leased
 		}
 	}
 	for id := range n.vms {

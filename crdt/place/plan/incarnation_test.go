@@ -31,7 +31,7 @@ func TestStoredNamesAndTokensStay(t *testing.T) {
 	}
 	s.Partition = appspec.PartitionFence
 	if got, want := RestartToken(&s), uint64(16127570937677171844); got != want {
-		t.Errorf("the restart token of a fenced instance is %d, but stored VMs have %d", got, want)
+		t.Errorf("the restart token of a leased instance is %d, but stored VMs have %d", got, want)
 	}
 }
 

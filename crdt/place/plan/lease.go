@@ -8,7 +8,7 @@ import (
 	"github.com/formthefog/formation/internal/lists"
 )
 
-// activeSpec returns s with Replicas set to the number of replicas that run. Under fence only one
+// activeSpec returns s with Replicas set to the number of replicas that run. Under PARTITION fence only one
 // runs. The others are standbys, which keep the pack and have no claim.
 func activeSpec(s *appspec.Spec) *appspec.Spec {
 	if s.Partition != appspec.PartitionFence || s.Replicas <= 1 {
@@ -28,7 +28,7 @@ func (p *planner) requestLease(s *appspec.Spec, c crdt.Claim) {
 }
 
 // awaitLease keeps a VM from starting until the lease is held. It also stops a VM that its shim
-// does not fence, because it was started under another contract. It reports whether the claim needs
+// would not pause, because it was started under another contract. It reports whether the claim needs
 // no further planning.
 func (p *planner) awaitLease(s *appspec.Spec, c crdt.Claim, vm VMStatus, exists bool) bool {
 	lease := p.Leases[s.ID]
@@ -36,7 +36,7 @@ func (p *planner) awaitLease(s *appspec.Spec, c crdt.Claim, vm VMStatus, exists 
 	if !up {
 		p.requestLease(s, c)
 	}
-	if lease.Held || up && vm.Fenced {
+	if lease.Held || up && vm.Leased {
 		return false
 	}
 	if exists {

@@ -42,7 +42,7 @@ func (c *cluster) leaseDriverOf(n *simNode) *leaseDriver {
 }
 
 func (c *cluster) mayRun(n *simNode, id string, vm *simVM) bool {
-	return !vm.fenced || epoch+c.now < c.leaseDriverOf(n).until[id]
+	return !vm.leased || epoch+c.now < c.leaseDriverOf(n).until[id]
 }
 
 func (c *cluster) leases(n *simNode) map[string]leasing.Status {
@@ -55,7 +55,7 @@ func (c *cluster) stepLeases(n *simNode, want []leasing.Lease) {
 	b.tenant.Want(want)
 	vms := map[string]leasing.VM{}
 	for id, vm := range n.vms {
-		vms[id] = leasing.VM{IsLeased: vm.fenced, HeldUntil: b.until[id], Stopped: !vm.run}
+		vms[id] = leasing.VM{IsLeased: vm.leased, HeldUntil: b.until[id], Stopped: !vm.run}
 	}
 	for news := true; news; {
 		out := b.tenant.Step(epoch+c.now, vms, func() uint64 { return uint64(c.now) })
@@ -115,8 +115,8 @@ func (c *cluster) executing(id string) (out []int) {
 	return out
 }
 
-// fencedRun is run, with a check after every tick.
-func (c *cluster) fencedRun(d time.Duration) {
+// leasedRun is run, with a check after every tick.
+func (c *cluster) leasedRun(d time.Duration) {
 	for end := c.now + d; c.now < end; {
 		for _, n := range c.nodes {
 			if !n.up {
@@ -134,7 +134,7 @@ func (c *cluster) fencedRun(d time.Duration) {
 
 // awaitSuccessor runs until a node other than former has claimed a slot, and returns that node.
 func (c *cluster) awaitSuccessor(id string, former int) int {
-	for end := c.now + 10*time.Minute; c.now < end; c.fencedRun(c.tick) {
+	for end := c.now + 10*time.Minute; c.now < end; c.leasedRun(c.tick) {
 		for _, n := range c.nodes {
 			if _, claims := n.claims[Slot{id, 0}]; claims && n.id != former {
 				return n.id
@@ -175,10 +175,10 @@ func TestServingNodeKeepsReplicaAcrossAPowerCut(t *testing.T) {
 	}
 }
 
-func TestFence(t *testing.T) {
+func TestLeases(t *testing.T) {
 	ship := func(c *cluster) int {
 		c.shipWithContract(appspec.PartitionFence, "web", 2, 1, 2, 3)
-		c.fencedRun(15 * time.Second)
+		c.leasedRun(15 * time.Second)
 		h := c.holder("web", 0)
 		if h == 0 {
 			c.violate("nobody runs it")
@@ -190,12 +190,12 @@ func TestFence(t *testing.T) {
 		{"fence-cut-off", 4, func(c *cluster) {
 			holder := ship(c)
 			c.split([]int{holder}, c.others(holder))
-			c.fencedRun(60 * time.Second)
+			c.leasedRun(60 * time.Second)
 			if out := c.executing("web"); len(out) != 1 || out[0] == holder {
 				c.violate("n%v execute it", out)
 			}
 			c.heal()
-			c.fencedRun(40 * time.Second)
+			c.leasedRun(40 * time.Second)
 		}},
 		{"fence-voters-return", 6, func(c *cluster) {
 			holder := ship(c)
@@ -208,12 +208,12 @@ func TestFence(t *testing.T) {
 		{"fence-short-cut", 4, func(c *cluster) {
 			holder := ship(c)
 			c.split([]int{holder}, c.others(holder))
-			c.fencedRun(12 * time.Second)
+			c.leasedRun(12 * time.Second)
 			if out := c.executing("web"); len(out) != 0 {
 				c.violate("n%v execute it: its lease has ended, and others wait", out)
 			}
 			c.heal()
-			c.fencedRun(20 * time.Second)
+			c.leasedRun(20 * time.Second)
 			if out := c.executing("web"); len(out) != 1 || c.node(out[0]).vms["web-0"].boots != 1 {
 				c.violate("n%v execute it", out)
 			}
@@ -221,9 +221,9 @@ func TestFence(t *testing.T) {
 		{"fence-holder-dies", 4, func(c *cluster) {
 			holder := ship(c)
 			c.kill(holder, true)
-			c.fencedRun(60 * time.Second)
+			c.leasedRun(60 * time.Second)
 			c.start(holder)
-			c.fencedRun(40 * time.Second)
+			c.leasedRun(40 * time.Second)
 		}},
 		{"fence-host-returns-before-the-other-serves", 4, func(c *cluster) {
 			holder := ship(c)
@@ -235,18 +235,18 @@ func TestFence(t *testing.T) {
 			heir := c.awaitSuccessor("web", holder)
 			c.logf("n%d has claimed the slot, and waits for the lease", heir)
 			c.start(holder)
-			c.fencedRun(40 * time.Second)
+			c.leasedRun(40 * time.Second)
 			if out := c.executing("web"); len(out) != 1 || out[0] != holder || c.node(holder).vms["web-0"] != disk {
 				c.violate("n%v execute it, not n%d, which has the data", out, holder)
 			}
 			c.kill(holder, true)
 			heir = c.awaitSuccessor("web", holder)
 			for len(c.executing("web")) == 0 && c.now < 10*time.Minute {
-				c.fencedRun(c.tick)
+				c.leasedRun(c.tick)
 			}
 			c.logf("the machine of n%d boots", heir)
 			c.start(holder)
-			c.fencedRun(40 * time.Second)
+			c.leasedRun(40 * time.Second)
 			if out := c.executing("web"); len(out) != 1 || out[0] != holder || c.node(holder).vms["web-0"] != disk {
 				c.violate("n%v execute it, not n%d, which has the data", out, holder)
 			}
@@ -255,11 +255,11 @@ func TestFence(t *testing.T) {
 			holder := ship(c)
 			c.kill(holder, true)
 			for c.holder("web", 0) == 0 && c.now < 10*time.Minute {
-				c.fencedRun(c.tick)
+				c.leasedRun(c.tick)
 			}
 			heir := c.holder("web", 0)
 			c.start(holder)
-			c.fencedRun(40 * time.Second)
+			c.leasedRun(40 * time.Second)
 			if out := c.executing("web"); len(out) != 1 || out[0] != heir {
 				c.violate("n%v execute it, not n%d, whose users have written to it", out, heir)
 			}
@@ -267,9 +267,9 @@ func TestFence(t *testing.T) {
 		{"fence-daemon-restarts", 3, func(c *cluster) {
 			holder := ship(c)
 			c.kill(holder, false)
-			c.fencedRun(4 * time.Second)
+			c.leasedRun(4 * time.Second)
 			c.start(holder)
-			c.fencedRun(20 * time.Second)
+			c.leasedRun(20 * time.Second)
 			if vm := c.node(holder).vms["web-0"]; vm == nil || vm.boots != 1 {
 				c.violate("a restart of the daemon rebooted the VM: %+v", vm)
 			}
@@ -278,19 +278,19 @@ func TestFence(t *testing.T) {
 			holder := ship(c)
 			c.logf("n%d drains", holder)
 			c.node(holder).reg.Draining = true
-			c.fencedRun(40 * time.Second)
+			c.leasedRun(40 * time.Second)
 		}},
 		{"fence-without-majority", 3, func(c *cluster) {
 			holder := ship(c)
 			for _, id := range c.others(holder) {
 				c.kill(id, true)
 			}
-			c.fencedRun(60 * time.Second)
+			c.leasedRun(60 * time.Second)
 			if out := c.executing("web"); len(out) != 0 {
 				c.violate("n%v execute it without a majority", out)
 			}
 			c.change("web", "signs new voters", func(s *appspec.Spec) { s.Voters, s.Term = []stmt.Key{c.node(holder).key}, s.Term+1 })
-			c.fencedRun(40 * time.Second)
+			c.leasedRun(40 * time.Second)
 			if out := c.executing("web"); len(out) != 1 {
 				c.violate("n%v execute it by the new voters", out)
 			}
@@ -304,14 +304,14 @@ func TestFence(t *testing.T) {
 					s.Voters = append(s.Voters, n.key)
 				}
 			})
-			c.fencedRun(40 * time.Second)
+			c.leasedRun(40 * time.Second)
 		}},
 	})
 }
 
 // In any history, a leased replica executes on at most one node. Once all nodes are back and
 // connected, it is served.
-func TestFencedAnyHistory(t *testing.T) {
+func TestLeasedAnyHistory(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		n := rapid.IntRange(3, 5).Draw(t, "nodes")
 		c := newCluster(n)
@@ -339,7 +339,7 @@ func TestFencedAnyHistory(t *testing.T) {
 				})
 			},
 			"": func(t *rapid.T) {
-				c.fencedRun(time.Duration(rapid.IntRange(1, 40).Draw(t, "halves")) * c.tick)
+				c.leasedRun(time.Duration(rapid.IntRange(1, 40).Draw(t, "halves")) * c.tick)
 				if len(c.bad) > 0 {
 					t.Fatalf("%s\n%s", fmt.Sprint(c.bad), c.log.String())
 				}
@@ -350,7 +350,7 @@ func TestFencedAnyHistory(t *testing.T) {
 			c.start(n.id)
 			n.reg.Draining = false
 		}
-		c.fencedRun(2 * time.Minute)
+		c.leasedRun(2 * time.Minute)
 		if bad := append(c.bad, c.settled()...); len(bad) > 0 {
 			t.Fatalf("%s\n%s", fmt.Sprint(bad), c.log.String())
 		}

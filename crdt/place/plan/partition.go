@@ -82,7 +82,7 @@ func (p *planner) mustHaltReason(s *appspec.Spec, c crdt.Claim) string {
 }
 
 // Isolated returns the VMs that a node wants while its state is not synchronised. All VMs stay as
-// they are, except that those under stop-minority stop when the majority of voters is lost. (Fenced
+// they are, except that those under stop-minority stop when the majority of voters is lost. (Leased
 // VMs pause when their lease ends.) It returns nil if no VM has to stop.
 func Isolated(w World, self stmt.Key, vms map[string]VMStatus) []VM {
 	halt := map[string]bool{}
@@ -106,7 +106,7 @@ func Isolated(w World, self stmt.Key, vms map[string]VMStatus) []VM {
 }
 
 // haltForMinority stops the VM of a claim, and keeps its disk, until the node sees a majority
-// again. It leaves a fenced VM alone. That VM pauses when its lease ends, and resumes if no node
+// again. It leaves a leased VM alone. That VM pauses when its lease ends, and resumes if no node
 // has taken over by the time the voters are back.
 func (p *planner) haltForMinority(s *appspec.Spec, c crdt.Claim, why string) {
 	if c.Phase == crdt.ClaimFailed {
@@ -115,7 +115,7 @@ func (p *planner) haltForMinority(s *appspec.Spec, c crdt.Claim, why string) {
 	}
 	vm, exists := p.VMs[appspec.VMID(c.Instance, c.Slot)]
 	p.keep[c.Pack], p.keep[s.Pack] = true, true
-	if exists && vm.Fenced && vm.Phase != VMStopped && s.Partition == appspec.PartitionFence {
+	if exists && vm.Leased && vm.Phase != VMStopped && s.Partition == appspec.PartitionFence {
 		p.requestLease(s, c)
 		p.retainVM(c, vm, codes.NoMajority, why)
 		if o := &p.out.Claims[len(p.out.Claims)-1]; o.Phase == crdt.ClaimUnhealthy {

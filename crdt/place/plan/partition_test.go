@@ -39,13 +39,13 @@ func (c *cluster) outageOfVoters(except int) {
 			c.kill(id, false)
 		}
 	}
-	c.fencedRun(time.Minute)
+	c.leasedRun(time.Minute)
 	for _, id := range c.others(except) {
 		if id <= 3 {
 			c.start(id)
 		}
 	}
-	c.fencedRun(time.Minute)
+	c.leasedRun(time.Minute)
 }
 
 func TestStopMinority(t *testing.T) {

@@ -143,7 +143,7 @@ type VMStatus struct {
 	Restored    string // the ID of the last restore whose data it got
 	// MeshKeyProof is crdt.Claim.MeshKeyProof.
 	MeshKeyProof string
-	Fenced       bool // it runs only while a lease lasts
+	Leased       bool // it runs only while a lease lasts
 	// Owner is the owner of the instance that the VM was defined for. Zero means unknown.
 	Owner stmt.Key
 	// Size is the largest size that the VM was defined with and may still have. Zero means unknown;
@@ -183,8 +183,8 @@ type VM struct {
 	Slot
 	Pack string
 	Run  bool
-	// Fenced is true if the VM may run only while a lease lasts.
-	Fenced bool
+	// Leased is true if the VM may run only while a lease lasts.
+	Leased bool
 	// Copied is true if the VM may run only with a log of its writes. It is false with Keep.
 	Copied bool
 	// Incarnation and Restart are as in vmhost.VM.

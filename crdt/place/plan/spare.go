@@ -62,7 +62,7 @@ func (w World) NeedsRelease(s *appspec.Spec, node stmt.Key) bool {
 
 // spareNodes returns the nodes that keep the pack of s without running it, so that the pack
 // survives the machine that built or shipped it. There are min(replicas, eligible − replicas) of
-// them. They are the next in rank, so the node that takes over has nothing to fetch. Under fence
+// them. They are the next in rank, so the node that takes over has nothing to fetch. Under PARTITION fence
 // they are the standbys. If slots have copies, only the nodes with those can take them over.
 func (w World) spareNodes(s *appspec.Spec, claims []crdt.Claim) []stmt.Key {
 	if standbys := w.allCopyStandbys(s); len(standbys) > 0 {

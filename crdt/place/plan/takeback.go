@@ -20,7 +20,7 @@ import (
 //
 // With PARTITION stop-minority or fence, the new node settles as soon as its replica is ready: the
 // majority agreed to the takeover, and what the replica has served must not disappear. Until then
-// the first node takes the slot back. Under fence the lease then passes between the nodes as in a
+// the first node takes the slot back. Under PARTITION fence the lease then passes between the nodes as in a
 // move: one releases it once its VM has stopped, and the other starts no VM without it.
 
 // settleTime is how long a node may be away and still take its replica back.

@@ -189,7 +189,7 @@ func (p *planner) isRolloutTurn(s *appspec.Spec, claims []crdt.Claim, c crdt.Cla
 func wantedVM(s *appspec.Spec, c crdt.Claim) VM {
 	return VM{
 		ID: appspec.VMID(c.Instance, c.Slot), Slot: Slot{c.Instance, c.Slot}, Pack: s.Pack, Run: true,
-		Incarnation: appspec.Incarnation(s, s.Pack), Restart: RestartToken(s), Fenced: s.Partition == appspec.PartitionFence, Copied: s.HasCopies(),
+		Incarnation: appspec.Incarnation(s, s.Pack), Restart: RestartToken(s), Leased: s.Partition == appspec.PartitionFence, Copied: s.HasCopies(),
 		NeedsRestore: replacesLostData(s, c),
 	}
 }

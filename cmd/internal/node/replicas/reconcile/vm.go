@@ -107,7 +107,7 @@ func planStatusOf(s vmspec.Status) plan.VMStatus {
 		Incarnation: s.Incarnation, Restart: s.Restart, Settings: s.Settings, Phase: plan.VMPhase(s.Phase), Ready: s.Ready,
 		Booted: !s.AgentAt.IsZero(), Asleep: s.Asleep, WokenBy: s.WokenBy,
 		Reason: s.Reason, Why: s.Why, Accel: s.Accel, StartedAt: unixOf(s.StartedAt), ReadyAt: unixOf(s.ReadyAt),
-		SSHHostKey: s.SSHHostKey, MeshKey: s.MeshKey, MeshKeyProof: s.MeshKeyProof, Fenced: s.Leased,
+		SSHHostKey: s.SSHHostKey, MeshKey: s.MeshKey, MeshKeyProof: s.MeshKeyProof, Leased: s.Leased,
 		Size:      crdt.Resources{CPUs: s.Size.VCPU, Memory: s.Size.MemoryBytes - s.Size.BorrowedBytes, Disk: s.Size.DiskBytes + s.Size.VolumeBytes},
 		DiskBytes: s.Size.DiskBytes, VolumeBytes: s.KeptVolumeBytes, Restored: s.Restored, Borrowed: s.Size.BorrowedBytes,
 		Written: s.Written, IsWrittenAssumed: s.IsWrittenAssumed,
@@ -309,7 +309,7 @@ func defineVM(ctx context.Context, content Content, cache *rootCache, s *appspec
 		return vmspec.VM{}, fmt.Errorf("its disk has %d MiB, and the volumes of its pack alone take %d; ship it again with a newer version of form", size.Disk>>20, volumes>>20)
 	}
 	vm := vmspec.VM{
-		ID: v.ID, Incarnation: v.Incarnation, Pack: v.Pack, Run: v.Run, Restart: v.Restart, Leased: v.Fenced, Copied: v.Copied,
+		ID: v.ID, Incarnation: v.Incarnation, Pack: v.Pack, Run: v.Run, Restart: v.Restart, Leased: v.Leased, Copied: v.Copied,
 		VCPU: size.CPUs, MemoryBytes: size.Memory, BorrowedBytes: s.BorrowedMemory(), DiskBytes: size.Disk - volumes, VolumeBytes: volumes,
 		Settings: plan.SettingsToken(s), Guest: config, Fence: s.EnforcedFence(), NeedsRestore: v.NeedsRestore, KernelVersion: base.KernelPackageVersion(),
 	}

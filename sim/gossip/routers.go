@@ -67,8 +67,8 @@ func (m *Message) Seen(i int32) bool { return m.seen[i/64]&(1<<(i%64)) != 0 }
 func (m *Message) markSeen(i int32)   { m.seen[i/64] |= 1 << (i % 64) }
 func (m *Message) markUnseen(i int32) { m.seen[i/64] &^= 1 << (i % 64); m.due[i] = 0 }
 
-// Mesh is the routers of all nodes. It is not safe for concurrent use.
-type Mesh struct {
+// Routers are the gossip routers of all nodes. It is not safe for concurrent use.
+type Routers struct {
 	Params
 	env   Env
 	score func(a, b int32) float64
@@ -78,16 +78,16 @@ type Mesh struct {
 
 // router is the state of one node.
 type router struct {
-	i       int32
-	up      bool
-	life    uint32
-	rng     *rand.Rand
-	start   time.Duration // of its heartbeats
-	conns   []conn
-	mesh    []int32
-	backoff []backoff
-	recent  []cached
-	beat    time.Duration // the next heartbeat; 0: none is due
+	i          int32
+	up         bool
+	life       uint32
+	rng        *rand.Rand
+	start      time.Duration // of its heartbeats
+	conns      []conn
+	gossipMesh []int32
+	backoff    []backoff
+	recent     []cached
+	beat       time.Duration // the next heartbeat; 0: none is due
 }
 
 type conn struct {
@@ -113,21 +113,21 @@ type resendCount struct {
 	n    int
 }
 
-// New returns a Mesh without nodes. score returns a's score for peer b; nil gives equal scores.
-func New(p Params, env Env, score func(a, b int32) float64) *Mesh {
+// New returns Routers without nodes. score returns a's score for peer b; nil gives equal scores.
+func New(p Params, env Env, score func(a, b int32) float64) *Routers {
 	if score == nil {
 		score = func(a, b int32) float64 { return 0 }
 	}
-	return &Mesh{Params: p, env: env, score: score}
+	return &Routers{Params: p, env: env, score: score}
 }
 
 // Add adds a node, which is not up yet. rng must not be shared.
-func (g *Mesh) Add(rng *rand.Rand) {
+func (g *Routers) Add(rng *rand.Rand) {
 	g.nodes = append(g.nodes, &router{i: int32(len(g.nodes)), rng: rng})
 }
 
 // Up starts a node's router, without peers.
-func (g *Mesh) Up(now time.Duration, i int32) {
+func (g *Routers) Up(now time.Duration, i int32) {
 	n := g.nodes[i]
 	g.Down(i)
 	n.up, n.life = true, n.life+1
@@ -140,13 +140,13 @@ func (g *Mesh) Up(now time.Duration, i int32) {
 }
 
 // Down stops a node's router. Its peers keep their connections until Disconnect.
-func (g *Mesh) Down(i int32) {
+func (g *Routers) Down(i int32) {
 	n := g.nodes[i]
-	n.up, n.conns, n.mesh, n.backoff, n.recent, n.beat = false, nil, nil, nil, nil, 0
+	n.up, n.conns, n.gossipMesh, n.backoff, n.recent, n.beat = false, nil, nil, nil, nil, 0
 }
 
 // Connect adds a connection that from has dialled, replacing any earlier one.
-func (g *Mesh) Connect(now time.Duration, from, to int32) {
+func (g *Routers) Connect(now time.Duration, from, to int32) {
 	g.Disconnect(now, from, to)
 	for _, c := range [2]conn{{to, true}, {from, false}} {
 		n := g.nodes[from+to-c.peer]
@@ -156,7 +156,7 @@ func (g *Mesh) Connect(now time.Duration, from, to int32) {
 }
 
 // Disconnect ends a connection on both sides.
-func (g *Mesh) Disconnect(now time.Duration, a, b int32) {
+func (g *Routers) Disconnect(now time.Duration, a, b int32) {
 	for _, p := range [2][2]int32{{a, b}, {b, a}} {
 		n := g.nodes[p[0]]
 		at := slices.IndexFunc(n.conns, func(c conn) bool { return c.peer == p[1] })
@@ -164,24 +164,24 @@ func (g *Mesh) Disconnect(now time.Duration, a, b int32) {
 			continue
 		}
 		n.conns = slices.Delete(n.conns, at, at+1)
-		n.removeFromMesh(p[1])
+		n.removeFromGossipMesh(p[1])
 		g.wakeIfNeeded(now, n)
 	}
 }
 
 // Connected reports whether a has a connection to b.
-func (g *Mesh) Connected(a, b int32) bool {
+func (g *Routers) Connected(a, b int32) bool {
 	return slices.ContainsFunc(g.nodes[a].conns, func(c conn) bool { return c.peer == b })
 }
 
 // Degree returns the number of a node's connections.
-func (g *Mesh) Degree(i int32) int { return len(g.nodes[i].conns) }
+func (g *Routers) Degree(i int32) int { return len(g.nodes[i].conns) }
 
 // Peer returns the k-th connected peer of a node.
-func (g *Mesh) Peer(i int32, k int) int32 { return g.nodes[i].conns[k].peer }
+func (g *Routers) Peer(i int32, k int) int32 { return g.nodes[i].conns[k].peer }
 
 // Peers returns the connected peers of a node.
-func (g *Mesh) Peers(i int32) []int32 {
+func (g *Routers) Peers(i int32) []int32 {
 	out := make([]int32, 0, len(g.nodes[i].conns))
 	for _, c := range g.nodes[i].conns {
 		out = append(out, c.peer)
@@ -189,16 +189,16 @@ func (g *Mesh) Peers(i int32) []int32 {
 	return out
 }
 
-// Of returns the peers in a node's mesh. The caller must not modify the result.
-func (g *Mesh) Of(i int32) []int32 { return g.nodes[i].mesh }
+// GossipMeshOf returns the peers in a node's gossip mesh. The caller must not modify the result.
+func (g *Routers) GossipMeshOf(i int32) []int32 { return g.nodes[i].gossipMesh }
 
 // Publish publishes a message from a node.
-func (g *Mesh) Publish(now time.Duration, i int32, m *Message) {
+func (g *Routers) Publish(now time.Duration, i int32, m *Message) {
 	g.initMessage(now, i, m)
 	n := g.nodes[i]
 	g.cacheMessage(now, n, m)
 	if !g.FloodPublish {
-		g.forwardToMesh(now, n, -1, m)
+		g.forwardToGossipMesh(now, n, -1, m)
 		return
 	}
 	for _, c := range n.conns {
@@ -207,14 +207,14 @@ func (g *Mesh) Publish(now time.Duration, i int32, m *Message) {
 }
 
 // PublishTo sends a new message to the given peers only, bypassing the router.
-func (g *Mesh) PublishTo(now time.Duration, i int32, m *Message, to []int32) {
+func (g *Routers) PublishTo(now time.Duration, i int32, m *Message, to []int32) {
 	g.initMessage(now, i, m)
 	for _, p := range to {
 		g.sendPayload(now, i, p, m)
 	}
 }
 
-func (g *Mesh) initMessage(now time.Duration, i int32, m *Message) {
+func (g *Routers) initMessage(now time.Duration, i int32, m *Message) {
 	m.seen, m.due = make([]uint64, (len(g.nodes)+63)/64), make([]time.Duration, len(g.nodes))
 	m.markSeen(i)
 	m.born, m.alone[0] = now, m
@@ -226,7 +226,7 @@ func (g *Mesh) initMessage(now time.Duration, i int32, m *Message) {
 }
 
 // Handle processes a packet that has arrived.
-func (g *Mesh) Handle(now time.Duration, p Packet) {
+func (g *Routers) Handle(now time.Duration, p Packet) {
 	n := g.nodes[p.To]
 	if !n.up {
 		return
@@ -241,7 +241,7 @@ func (g *Mesh) Handle(now time.Duration, p Packet) {
 	case Graft:
 		g.handleGraft(now, n, p.From)
 	case Prune:
-		if n.removeFromMesh(p.From) {
+		if n.removeFromGossipMesh(p.From) {
 			g.wakeIfNeeded(now, n)
 		}
 		n.backOff(p.From, now+g.Backoff)
@@ -252,13 +252,13 @@ func (g *Mesh) Handle(now time.Duration, p Packet) {
 	}
 }
 
-func (g *Mesh) handlePayload(now time.Duration, n *router, from int32, m *Message) {
+func (g *Routers) handlePayload(now time.Duration, n *router, from int32, m *Message) {
 	if m.Seen(n.i) {
 		return
 	}
 	m.markSeen(n.i)
 	if g.IDontWant > 0 && m.Size >= g.IDontWant {
-		for _, p := range n.mesh {
+		for _, p := range n.gossipMesh {
 			if p != from {
 				g.env.Send(Packet{Kind: IDontWant, From: n.i, To: p}, rpcSize+idSize)
 			}
@@ -266,13 +266,13 @@ func (g *Mesh) handlePayload(now time.Duration, n *router, from int32, m *Messag
 	}
 	if g.env.Deliver(from, n.i, m) {
 		g.cacheMessage(now, n, m)
-		g.forwardToMesh(now, n, from, m)
+		g.forwardToGossipMesh(now, n, from, m)
 	}
 }
 
-// forwardToMesh sends a message to the mesh, except to peers whose IDONTWANT has arrived.
-func (g *Mesh) forwardToMesh(now time.Duration, n *router, from int32, m *Message) {
-	for _, p := range n.mesh {
+// forwardToGossipMesh sends a message to the gossip mesh, except to peers whose IDONTWANT has arrived.
+func (g *Routers) forwardToGossipMesh(now time.Duration, n *router, from int32, m *Message) {
+	for _, p := range n.gossipMesh {
 		if p == from || g.IDontWant > 0 && m.Size >= g.IDontWant && m.Seen(p) && m.due[p]+g.env.Near(n.i, p) <= now {
 			continue
 		}
@@ -282,7 +282,7 @@ func (g *Mesh) forwardToMesh(now time.Duration, n *router, from int32, m *Messag
 
 // sendPayload sends a message. A copy that would arrive after another gets no event: the earlier
 // copy is lost only if its receiver is.
-func (g *Mesh) sendPayload(now time.Duration, from, to int32, m *Message) {
+func (g *Routers) sendPayload(now time.Duration, from, to int32, m *Message) {
 	p := Packet{Kind: Payload, From: from, To: to, Msgs: m.alone[:]}
 	at, ok := g.env.Send(p, rpcSize+m.Size)
 	if !ok || m.Seen(to) || m.due[to] >= now && m.due[to] <= at {
@@ -292,12 +292,12 @@ func (g *Mesh) sendPayload(now time.Duration, from, to int32, m *Message) {
 	g.env.At(at, p)
 }
 
-func (g *Mesh) cacheMessage(now time.Duration, n *router, m *Message) {
+func (g *Routers) cacheMessage(now time.Duration, n *router, m *Message) {
 	n.recent = append(n.recent, cached{m: m, tick: g.currentTick(now, n)})
 	g.scheduleNextBeat(now, n)
 }
 
-func (g *Mesh) handleIHave(now time.Duration, n *router, p Packet) {
+func (g *Routers) handleIHave(now time.Duration, n *router, p Packet) {
 	want := lists.Filter(p.Msgs, func(m *Message) bool { return !m.Seen(n.i) })
 	if len(want) == 0 {
 		return
@@ -309,7 +309,7 @@ func (g *Mesh) handleIHave(now time.Duration, n *router, p Packet) {
 }
 
 // handleIWant sends the requested messages that are still cached, at most Retransmit times each.
-func (g *Mesh) handleIWant(now time.Duration, n *router, p Packet) {
+func (g *Routers) handleIWant(now time.Duration, n *router, p Packet) {
 	for _, m := range p.Msgs {
 		at := slices.IndexFunc(n.recent, func(c cached) bool { return c.m == m })
 		if at < 0 {
@@ -327,31 +327,31 @@ func (g *Mesh) handleIWant(now time.Duration, n *router, p Packet) {
 	}
 }
 
-func (g *Mesh) handleGraft(now time.Duration, n *router, from int32) {
+func (g *Routers) handleGraft(now time.Duration, n *router, from int32) {
 	at := slices.IndexFunc(n.conns, func(c conn) bool { return c.peer == from })
 	switch {
-	case at < 0 || slices.Contains(n.mesh, from):
+	case at < 0 || slices.Contains(n.gossipMesh, from):
 		return
-	case n.isBackingOff(from, now), g.score(n.i, from) < 0, len(n.mesh) >= g.Dhi && !n.conns[at].outbound:
+	case n.isBackingOff(from, now), g.score(n.i, from) < 0, len(n.gossipMesh) >= g.Dhi && !n.conns[at].outbound:
 		n.backOff(from, now+g.Backoff)
 		g.sendControl(Prune, n.i, from)
 	default:
-		n.mesh = append(n.mesh, from)
+		n.gossipMesh = append(n.gossipMesh, from)
 		g.wakeIfNeeded(now, n)
 	}
 }
 
-func (g *Mesh) sendControl(k Kind, from, to int32) {
+func (g *Routers) sendControl(k Kind, from, to int32) {
 	p := Packet{Kind: k, From: from, To: to}
 	if at, ok := g.env.Send(p, rpcSize); ok {
 		g.env.At(at, p)
 	}
 }
 
-func (n *router) removeFromMesh(peer int32) bool {
-	at := slices.Index(n.mesh, peer)
+func (n *router) removeFromGossipMesh(peer int32) bool {
+	at := slices.Index(n.gossipMesh, peer)
 	if at >= 0 {
-		n.mesh = slices.Delete(n.mesh, at, at+1)
+		n.gossipMesh = slices.Delete(n.gossipMesh, at, at+1)
 	}
 	return at >= 0
 }

@@ -29,7 +29,7 @@ import (
 	"github.com/formthefog/formation/internal/lists"
 )
 
-// State is the input of the policy. *crdt.View implements it.
+// State is the input for the peers of replicas and devices. *crdt.View implements it.
 type State interface {
 	InstancesOf(owner stmt.Key) []appspec.Spec
 	Claims(instance string) []crdt.Claim
