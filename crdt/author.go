@@ -298,8 +298,10 @@ func (a *Author) nextStatement(d *document, old, now *appspec.Spec, before, ops 
 	mustReroot := d.proof != nil || len(heads) > stmt.MaxDeps || len(ops) > MaxOps || !slices.Equal(delegates, old.Delegates) ||
 		appspec.NeedsOwner(ops)
 	quiet := d.order[len(d.order)-1].time <= a.Now().Add(-rerootQuiet).Unix()
+	isFull := len(d.order) >= RerootChanges || d.bytes >= RerootBytes
+	shouldReroot := len(d.rivals) > 0 || a.Frugal || quiet || burst || isFull
 	switch {
-	case notOwner == nil && (mustReroot || len(d.rivals) > 0 || turnsAnyProtection(old, now) || a.Frugal || quiet || burst || len(d.order) >= RerootChanges || d.bytes >= RerootBytes):
+	case notOwner == nil && (mustReroot || shouldReroot || turnsAnyProtection(old, now)):
 		if burst {
 			a.bursts[d.id] = epoch
 		}

@@ -194,12 +194,13 @@ func (b *claimBody) shrink(size int) bool {
 	if c == nil {
 		c = &claimCopy{}
 	}
+	hasLongProblem := func(p CopyPeer) bool { return len(p.Problem) > shortText }
 	switch {
 	case b.Kernel != "" || b.WokenBy != "":
 		b.Kernel, b.WokenBy = "", ""
 	case b.Copy == nil && b.Move.ID == "":
 		return false
-	case max(len(c.Waits), len(c.Restarts), len(c.Trial.Undone)) > shortText || slices.ContainsFunc(c.Peers, func(p CopyPeer) bool { return len(p.Problem) > shortText }):
+	case max(len(c.Waits), len(c.Restarts), len(c.Trial.Undone)) > shortText || slices.ContainsFunc(c.Peers, hasLongProblem):
 		c.cutTexts(shortText)
 	case size-max(len(b.Reason)-shortText, 0) <= MaxClaim:
 		return false

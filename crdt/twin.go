@@ -151,7 +151,8 @@ func (o *RunStatus) stampQuestion(now time.Duration) {
 func (o *Publisher) AwaitsAnswer(now time.Duration) bool {
 	r := &o.Status
 	r.stampQuestion(now)
-	return !r.YieldedToTwin && r.Run != 0 && r.Since == 0 && r.Over != 0 && r.currentQuestion() == r.lastQuestion && (!r.delivered || now >= r.deliveredAt+answerTime)
+	hasAsked := !r.YieldedToTwin && r.Run != 0 && r.Since == 0 && r.Over != 0 && r.currentQuestion() == r.lastQuestion
+	return hasAsked && (!r.delivered || now >= r.deliveredAt+answerTime)
 }
 
 // MayDecide reports whether the run may act on the state that peers had at began, because no twin

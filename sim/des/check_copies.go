@@ -69,7 +69,8 @@ func (s *Sim) checkConfirmed(p *copyPart, w *write) {
 }
 
 func (n *node) knowsOf(p *copyPart) bool {
-	return n.isGone || n.isAbsent || n.isUp && slices.ContainsFunc(n.currentView().view.Copies(p.slot.Instance), func(c crdt.Claim) bool { return c.Copy.Origin == p.origin })
+	hasOrigin := func(c crdt.Claim) bool { return c.Copy.Origin == p.origin }
+	return n.isGone || n.isAbsent || n.isUp && slices.ContainsFunc(n.currentView().view.Copies(p.slot.Instance), hasOrigin)
 }
 
 func (s *Sim) checkNewHolder(p *copyPart, former rules.Record) {

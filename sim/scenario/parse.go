@@ -102,13 +102,15 @@ func (s *Scenario) validate() error {
 	say(slices.Contains([]string{"", "keep", "stop-minority", "fence"}, w.Partition), "workload.partition: %q is not one of keep, stop-minority, fence", w.Partition)
 	say(slices.Contains([]string{"", "sync", "strict"}, w.Replicate), "workload.replicate: %q is not one of sync, strict", w.Replicate)
 	say(w.Replicate == "" || w.Partition != "fence", "workload.replicate: the simulator cannot combine it with fence")
-	say(w.After >= 0 && (w.After == 0 || w.Changes.Max > 0 && w.After < s.Until.Max), "workload.changes-after: %v needs workload.changes, and must be before until", w.After)
+	isAfterValid := w.After >= 0 && (w.After == 0 || w.Changes.Max > 0 && w.After < s.Until.Max)
+	say(isAfterValid, "workload.changes-after: %v needs workload.changes, and must be before until", w.After)
 	say(w.Confidential >= 0 && w.Confidential <= 64, "workload.confidential: %d replicas, at most 64", w.Confidential)
 	say(w.Confidential <= 0 || slices.Equal(s.Tiers, []string{"live"}), "workload.confidential: needs tiers: [live]")
 	say(!w.Site || w.Instances == Count{} && len(s.Tiers) > 0 && !slices.Contains(s.Tiers, "des") && !slices.Contains(s.Tiers, "live"),
 		"workload.site: needs tiers: [proc] or [vm], and excludes workload.instances")
 	e := s.Expect
-	say(e.Served == 0 && e.Truthful == 0 || min(e.Served, e.Truthful) >= 0 && w.Site, "expect.served and expect.truthful: must be positive, and need workload.site")
+	areSharesValid := e.Served == 0 && e.Truthful == 0 || min(e.Served, e.Truthful) >= 0 && w.Site
+	say(areSharesValid, "expect.served and expect.truthful: must be positive, and need workload.site")
 	say(e.Keys == 0 || e.Keys > 0 && w.Confidential > 0, "expect.keys: must be positive, and needs workload.confidential")
 	say(slices.Contains([]string{"", "lost", "none"}, e.Moves), "expect.moves: %q is not one of lost, none", e.Moves)
 	say(slices.Contains([]string{"", "some", "none"}, e.Takeovers), "expect.takeovers: %q is not one of some, none", e.Takeovers)

@@ -114,7 +114,8 @@ func (w World) isDataExcluded(s *appspec.Spec, n *crdt.Node) bool {
 // mayGetCopy reports whether a node could become a new standby now.
 func (p *planner) mayGetCopy(s *appspec.Spec, n *crdt.Node) bool {
 	need := crdt.Resources{Disk: place.Need(*s).Disk}
-	return keepsCopies(n) && p.World.isAvailable(n) && !n.Full && !nodelabel.Unwritable(n.Labels) && p.usedBy(n.Key).Disk+need.Disk <= n.Total.Disk && p.World.limitReason(n, s, need) == ""
+	takesCopies := keepsCopies(n) && p.World.isAvailable(n) && !n.Full && !nodelabel.Unwritable(n.Labels)
+	return takesCopies && p.usedBy(n.Key).Disk+need.Disk <= n.Total.Disk && p.World.limitReason(n, s, need) == ""
 }
 
 func (p *planner) isLongAway(k stmt.Key) bool {

@@ -348,7 +348,8 @@ func (w World) MoveOf(s *appspec.Spec, slot int) (state MoveState, failure strin
 	s = activeSpec(s)
 	claims := w.Claims[s.ID]
 	holders := w.slotHolders(s, claims, slot)
-	if at := slices.IndexFunc(claims, func(c crdt.Claim) bool { return c.Slot == slot && c.Move.ID == move.ID && w.isDead(c.Node) }); at >= 0 && len(holders) == 0 {
+	endedOnDeadNode := func(c crdt.Claim) bool { return c.Slot == slot && c.Move.ID == move.ID && w.isDead(c.Node) }
+	if at := slices.IndexFunc(claims, endedOnDeadNode); at >= 0 && len(holders) == 0 {
 		holders = claims[at : at+1] // the move had ended before that node died
 	}
 	switch {

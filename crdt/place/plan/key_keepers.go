@@ -37,7 +37,8 @@ func hardwareReason(n *crdt.Node, s *appspec.Spec) string {
 // MayKeepKeys reports whether a node is able and willing to run a key keeper for s.
 func (w World) MayKeepKeys(s *appspec.Spec, node stmt.Key) bool {
 	n := w.nodeRecord(node)
-	return s.Grant != nil && n != nil && n.Labels[nodelabel.Confidential] != "" && hardwareReason(n, s) == "" && w.MayRun(s, node) && nodelabel.Welcomes(n.Labels, s)
+	isAble := s.Grant != nil && n != nil && n.Labels[nodelabel.Confidential] != "" && hardwareReason(n, s) == ""
+	return isAble && w.MayRun(s, node) && nodelabel.Welcomes(n.Labels, s)
 }
 
 // KeyKeepers returns, sorted, the live nodes that should run a key keeper for s, also while s is stopped. They are
@@ -69,7 +70,8 @@ func (p *planner) planKeyDuties() {
 	}
 	for i := range p.World.Instances {
 		s := &p.World.Instances[i]
-		if !p.World.MayKeepKeys(s, p.Self) || !p.acceptsOwner(s) || unsupportedReason(s) != "" || p.isWhollyOverQuota(s) || !slices.Contains(p.World.KeyKeepers(s), p.Self) {
+		isAllowed := p.World.MayKeepKeys(s, p.Self) && p.acceptsOwner(s) && unsupportedReason(s) == "" && !p.isWhollyOverQuota(s)
+		if !isAllowed || !slices.Contains(p.World.KeyKeepers(s), p.Self) {
 			continue
 		}
 		duty, need := KeyDuty{Instance: s.ID, Pack: s.Pack}, crdt.Resources{Memory: KeyKeeperMemory}

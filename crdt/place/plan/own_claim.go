@@ -97,7 +97,9 @@ func (p *planner) planSurplus(s *appspec.Spec, c, holder crdt.Claim) bool {
 		p.keepFailedClaim(c)
 		return true
 	}
-	if vm := p.VMs[appspec.VMID(c.Instance, c.Slot)]; vm.Ready && !holder.Ready && !hasWrittenData(holder) && s.Phase != appspec.PhaseStopped && !needsOnlyLease(s, holder) {
+	vm := p.VMs[appspec.VMID(c.Instance, c.Slot)]
+	awaitsHolder := !holder.Ready && !hasWrittenData(holder) && !needsOnlyLease(s, holder)
+	if vm.Ready && awaitsHolder && s.Phase != appspec.PhaseStopped {
 		if s.Partition == appspec.PartitionFence {
 			p.requestLease(s, c)
 		}

@@ -129,7 +129,9 @@ func inheritsTrial(s *appspec.Spec, claims []crdt.Claim, c crdt.Claim) bool {
 // lastOtherClaim returns the latest claim of another node on the slot of c, or nil.
 func lastOtherClaim(claims []crdt.Claim, c crdt.Claim) (last *crdt.Claim) {
 	for i := range claims {
-		if o := &claims[i]; o.Slot == c.Slot && o.Node != c.Node && (last == nil || cmp.Or(cmp.Compare(o.Generation, last.Generation), o.Node.Compare(last.Node)) > 0) {
+		o := &claims[i]
+		isOther := o.Slot == c.Slot && o.Node != c.Node
+		if isOther && (last == nil || cmp.Or(cmp.Compare(o.Generation, last.Generation), o.Node.Compare(last.Node)) > 0) {
 			last = o
 		}
 	}

@@ -37,5 +37,6 @@ func (w World) isHolderSick(d copiedSlot) bool {
 // isPausedByDisk reports whether a replica without volumes or copies waits for its node's disk. Another node then
 // runs it, and its own node takes it back as after a death; see takeback.go.
 func (w World) isPausedByDisk(s *appspec.Spec, c crdt.Claim) bool {
-	return c.Phase == crdt.ClaimUnhealthy && w.isUnwritable(c.Node) && c.Why().Code == codes.Paused && isRunnable(s) && !countsVoters(s) && !w.isPinnedByVolumes(s, c)
+	isPaused := c.Phase == crdt.ClaimUnhealthy && w.isUnwritable(c.Node) && c.Why().Code == codes.Paused
+	return isPaused && isRunnable(s) && !countsVoters(s) && !w.isPinnedByVolumes(s, c)
 }

@@ -38,7 +38,8 @@ func (w World) mustLeave(s *appspec.Spec, c crdt.Claim) bool {
 
 // holdsSlot reports whether c keeps other nodes from claiming its slot.
 func (w World) holdsSlot(s *appspec.Spec, c crdt.Claim) bool {
-	return !w.isDead(c.Node) && c.Phase != crdt.ClaimFailed && c.Phase != crdt.ClaimDraining && !isStoppedByMinority(s, c) && !w.isPausedByDisk(s, c) && !w.mustLeave(s, c)
+	isActive := !w.isDead(c.Node) && c.Phase != crdt.ClaimFailed && c.Phase != crdt.ClaimDraining
+	return isActive && !isStoppedByMinority(s, c) && !w.isPausedByDisk(s, c) && !w.mustLeave(s, c)
 }
 
 // slotHolders returns the claims that hold a slot. The first is the holder's: the highest

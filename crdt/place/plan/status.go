@@ -327,7 +327,8 @@ func (w World) shortageReason(s *appspec.Spec, nobody string) cause {
 			elsewhere = append(elsewhere, text)
 		} else {
 			why = append(why, text)
-			if n != nil && w.isAvailable(n) && (nodelabel.IsShortOfMemory(n.Labels) || used[n.Key].Memory+place.Room(*s).Memory > n.Total.Memory) && code != codes.Refused {
+			lacksMemory := n != nil && (nodelabel.IsShortOfMemory(n.Labels) || used[n.Key].Memory+place.Room(*s).Memory > n.Total.Memory)
+			if lacksMemory && w.isAvailable(n) && code != codes.Refused {
 				code = codes.NoMemory
 			}
 		}

@@ -104,7 +104,8 @@ func (p *planner) takeoverSchedule(s *appspec.Spec, claims []crdt.Claim, slot in
 		if t, dead := p.World.Dead[c.Node]; dead {
 			deadAt, died = max(deadAt, t), true
 		}
-		failed = failed || (c.Phase == crdt.ClaimFailed && !isOutdatedFailure(s, c) || isStoppedByMinority(s, c) || p.World.isPausedByDisk(s, c)) && !p.World.isDead(c.Node)
+		cannotRun := c.Phase == crdt.ClaimFailed && !isOutdatedFailure(s, c) || isStoppedByMinority(s, c) || p.World.isPausedByDisk(s, c)
+		failed = failed || cannotRun && !p.World.isDead(c.Node)
 	}
 	if failed {
 		// A node that counts as dead may have claimed the slot since, and may answer soon.
