@@ -14,6 +14,7 @@ type Fleet interface {
 	Nodes() []crdt.Node // members only, sorted by key
 	Devices(owner stmt.Key) []crdt.Device
 	Root() stmt.Key
+	Public() bool // anybody may be a member
 	Rank(node stmt.Key) uint64
 }
 
@@ -158,14 +159,5 @@ func sameGroup(f Fleet, a, b crdt.Node) bool {
 	if !a.Operator.IsZero() || !b.Operator.IsZero() {
 		return a.Operator == b.Operator
 	}
-	return !f.Root().IsZero() && !isPublic(f) && len(a.Operators) == 0 && len(b.Operators) == 0
+	return !f.Root().IsZero() && !f.Public() && len(a.Operators) == 0 && len(b.Operators) == 0
 }
-
-// isPublic reports whether anybody may be a member. Fleet is a released interface, so it cannot
-// gain the method.
-func isPublic(f Fleet) bool {
-	p, ok := f.(interface{ Public() bool })
-	return ok && p.Public()
-}
-
-var _ interface{ Public() bool } = (*crdt.View)(nil)

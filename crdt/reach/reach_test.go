@@ -246,4 +246,5 @@ type fleetOf struct{ *world }
 
 func (fleetOf) Nodes() []crdt.Node   { return nil }
 func (fleetOf) Root() stmt.Key       { return stmt.Key{} }
+func (fleetOf) Public() bool         { return false }
 func (fleetOf) Rank(stmt.Key) uint64 { return 0 }

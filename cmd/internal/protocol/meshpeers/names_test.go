@@ -34,6 +34,7 @@ func (w *swarm) MayRun(*appspec.Spec, stmt.Key) bool { return true }
 func (w *swarm) Nodes() []crdt.Node                  { return w.nodes }
 func (w *swarm) Devices(stmt.Key) []crdt.Device      { return nil }
 func (w *swarm) Root() stmt.Key                      { return stmt.Key{} }
+func (w *swarm) Public() bool                        { return false }
 func (w *swarm) Rank(k stmt.Key) uint64              { return w.rank[k] }
 func (w *swarm) IsMember(stmt.Key, stmt.Role) bool   { return true }
 func (w *swarm) Revoked(stmt.Key) bool               { return false }

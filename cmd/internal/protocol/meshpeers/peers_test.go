@@ -28,6 +28,7 @@ type world struct {
 func (w *world) Nodes() []crdt.Node             { return w.nodes }
 func (w *world) Devices(stmt.Key) []crdt.Device { return w.devices }
 func (w *world) Root() stmt.Key                 { return stmt.Key{9} }
+func (w *world) Public() bool                   { return false }
 func (w *world) Rank(k stmt.Key) uint64         { return w.rank[k] }
 func (w *world) Claims(string) []crdt.Claim     { return w.claims }
 func (w *world) Instances() []appspec.Spec {

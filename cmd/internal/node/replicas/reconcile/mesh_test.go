@@ -29,6 +29,7 @@ func (rankedNodes) Revoked(stmt.Key) bool             { return false }
 func (rankedNodes) Nodes() []crdt.Node                { return nil }
 func (rankedNodes) Devices(stmt.Key) []crdt.Device    { return nil }
 func (rankedNodes) Root() stmt.Key                    { return stmt.Key{} }
+func (rankedNodes) Public() bool                      { return false }
 
 func TestAddressesOfGuests(t *testing.T) {
 	m := crowded(t)
