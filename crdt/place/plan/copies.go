@@ -105,8 +105,10 @@ func (p *planner) hasLasted(key CopyTimer, d time.Duration) bool {
 	return p.isDue(p.copyTimer(key) + d)
 }
 
-// slotRole is this node's view of one slot of which it has a part or a claim.
-type slotRole struct {
+// copyPlanner plans the copies of one slot of which this node has a part or a claim. The planner makes one for each such
+// slot, and calls it only from planCopiedSlots and finishCopies.
+type copyPlanner struct {
+	*planner
 	Slot
 	spec     *appspec.Spec
 	claims   []crdt.Claim // on the instance
@@ -120,44 +122,44 @@ type slotRole struct {
 	want CopyWant
 }
 
-func (r *slotRole) isMember() bool { return r.status.Origin != 0 }
+func (p *copyPlanner) isMember() bool { return p.status.Origin != 0 }
 
-// roleIn combines what this node has published about a slot with what its copying service reports.
-func (p *planner) roleIn(s *appspec.Spec, slot int) *slotRole {
-	r := &slotRole{Slot: Slot{s.ID, slot}, spec: s, claims: p.World.Claims[s.ID], before: &crdt.Copy{}}
-	r.status = p.Copies[r.Slot]
+// copyPlannerFor combines what this node has published about a slot with what its copying service reports.
+func (p *planner) copyPlannerFor(s *appspec.Spec, slot int) *copyPlanner {
+	cp := &copyPlanner{planner: p, Slot: Slot{s.ID, slot}, spec: s, claims: p.World.Claims[s.ID], before: &crdt.Copy{}}
+	cp.status = p.Copies[cp.Slot]
 	own := crdt.Claim{Node: p.Self, Instance: s.ID, Slot: slot, CopyOnly: true}
 	var parts []crdt.Claim
 	for _, c := range p.World.Copies[s.ID] {
 		if c.Slot == slot && c.Node == p.Self {
-			r.before = c.Copy
+			cp.before = c.Copy
 		} else if c.Slot == slot {
 			parts = append(parts, c)
 		}
 	}
-	for _, c := range r.claims {
+	for _, c := range cp.claims {
 		if c.Slot == slot && c.Node == p.Self {
-			own, r.claim, r.hasClaim, r.before = c, c, true, cmp.Or(c.Copy, r.before)
+			own, cp.claim, cp.hasClaim, cp.before = c, c, true, cmp.Or(c.Copy, cp.before)
 		}
 	}
 	switch {
-	case r.isMember():
-		r.part = r.reportedPart(parts)
-	case r.hasClaim && r.claim.Copy != nil: // the claim still shows that there was data
-		r.part = &crdt.Copy{Origin: r.before.Origin, Epoch: r.before.Epoch, Holder: r.before.Holder, Generation: r.before.Generation}
+	case cp.isMember():
+		cp.part = cp.reportedPart(parts)
+	case cp.hasClaim && cp.claim.Copy != nil: // the claim still shows that there was data
+		cp.part = &crdt.Copy{Origin: cp.before.Origin, Epoch: cp.before.Epoch, Holder: cp.before.Holder, Generation: cp.before.Generation}
 	}
-	r.want = newCopyWant(s, slot)
-	r.want.Known = lists.Map(parts, func(c crdt.Claim) stmt.Key { return c.Node })
-	slices.SortFunc(r.want.Known, stmt.Key.Compare)
-	own.Copy = r.part
-	if r.part != nil {
+	cp.want = newCopyWant(s, slot)
+	cp.want.Known = lists.Map(parts, func(c crdt.Claim) stmt.Key { return c.Node })
+	slices.SortFunc(cp.want.Known, stmt.Key.Compare)
+	own.Copy = cp.part
+	if cp.part != nil {
 		parts = append(parts, own)
 	}
-	r.data = summarizeParts(parts, r.claims, slot)
-	if r.want.Origin = r.data.origin; !r.isMember() && !r.data.exists() {
-		r.part = nil
+	cp.data = summarizeParts(parts, cp.claims, slot)
+	if cp.want.Origin = cp.data.origin; !cp.isMember() && !cp.data.exists() {
+		cp.part = nil
 	}
-	return r
+	return cp
 }
 
 func newCopyWant(s *appspec.Spec, slot int) CopyWant {
@@ -175,16 +177,16 @@ func partOfStatus(st CopyStatus) *crdt.Copy {
 }
 
 // reportedPart returns the part that a member publishes in every role. others are the other nodes'.
-func (r *slotRole) reportedPart(others []crdt.Claim) *crdt.Copy {
-	part := partOfStatus(r.status)
-	if r.before.Origin == part.Origin {
-		part.Generation = r.before.Generation
+func (p *copyPlanner) reportedPart(others []crdt.Claim) *crdt.Copy {
+	part := partOfStatus(p.status)
+	if p.before.Origin == part.Origin {
+		part.Generation = p.before.Generation
 	}
-	if r.before.FailedAt >= r.spec.Generation {
-		part.FailedAt = r.before.FailedAt
+	if p.before.FailedAt >= p.spec.Generation {
+		part.FailedAt = p.before.FailedAt
 	}
-	if r.hasClaim && r.claim.Phase != crdt.ClaimDraining {
-		part.Generation = max(part.Generation, r.claim.Generation)
+	if p.hasClaim && p.claim.Phase != crdt.ClaimDraining {
+		part.Generation = max(part.Generation, p.claim.Generation)
 	}
 	for _, c := range others {
 		if c.Copy.Origin == part.Origin {
@@ -194,8 +196,8 @@ func (r *slotRole) reportedPart(others []crdt.Claim) *crdt.Copy {
 	return part
 }
 
-// rolesIn returns this node's roles in the slots of s that have or need copies, by slot.
-func (p *planner) rolesIn(s *appspec.Spec, own []crdt.Claim) []*slotRole {
+// copyPlannersFor returns the planners of this node's slots of s that have or need copies, by slot.
+func (p *planner) copyPlannersFor(s *appspec.Spec, own []crdt.Claim) []*copyPlanner {
 	if !s.HasCopies() && len(p.World.Copies[s.ID]) == 0 && len(p.Copies) == 0 && !slices.ContainsFunc(own, func(c crdt.Claim) bool { return c.Copy != nil }) {
 		return nil
 	}
@@ -204,38 +206,38 @@ func (p *planner) rolesIn(s *appspec.Spec, own []crdt.Claim) []*slotRole {
 		slots = append(slots, c.Slot)
 	}
 	slices.Sort(slots)
-	return lists.Map(slices.Compact(slots), func(slot int) *slotRole { return p.roleIn(s, slot) })
+	return lists.Map(slices.Compact(slots), func(slot int) *copyPlanner { return p.copyPlannerFor(s, slot) })
 }
 
-// planCopiedSlots plans the copied slots among roles. It returns the claims of own that are on other
+// planCopiedSlots plans those of the slots that have copies. It returns the claims of own that are on other
 // slots. kept is true if this node runs one of the copied slots, or tries to take one over.
-func (p *planner) planCopiedSlots(roles []*slotRole, own []crdt.Claim) (others []crdt.Claim, kept bool) {
-	for _, r := range roles {
-		if !r.data.exists() {
+func (p *planner) planCopiedSlots(copied []*copyPlanner, own []crdt.Claim) (others []crdt.Claim, kept bool) {
+	for _, cp := range copied {
+		if !cp.data.exists() {
 			continue
-		} else if r.Slot.Slot >= r.spec.Replicas {
-			p.planScaledAway(r)
+		} else if cp.Slot.Slot >= cp.spec.Replicas {
+			cp.planScaledAway()
 			continue
 		}
-		own = slices.DeleteFunc(own, func(c crdt.Claim) bool { return c.Slot == r.Slot.Slot })
-		switch isHolder := r.data.holder == p.Self && r.part != nil && r.part.Origin == r.data.origin; {
-		case !r.spec.HasCopies() && p.World.isAbandoned(r.data): // the owner lets the slot start anew
-			r.want.Deleted = true
-		case !r.status.Whole && p.World.isGivenUp(r.spec, r.data): // a node without a usable copy may then claim the slot
-			r.want.Deleted = true
-		case isHolder && r.hasClaim && p.endsCopying(r):
-			r.claim.Generation, r.part = r.nextGeneration(), nil
-			own = append(own, r.claim)
-		case isHolder && !r.status.Holds && !r.status.Whole && r.hasOtherCopy(p.Self):
-			p.giveUpClaim(r, Decision{Reason: reasonLostCopy})
-		case isHolder && !r.isMember():
-			p.awaitRestore(r)
+		own = slices.DeleteFunc(own, func(c crdt.Claim) bool { return c.Slot == cp.Slot.Slot })
+		switch isHolder := cp.data.holder == p.Self && cp.part != nil && cp.part.Origin == cp.data.origin; {
+		case !cp.spec.HasCopies() && p.World.isAbandoned(cp.data): // the owner lets the slot start anew
+			cp.want.Deleted = true
+		case !cp.status.Whole && p.World.isGivenUp(cp.spec, cp.data): // a node without a usable copy may then claim the slot
+			cp.want.Deleted = true
+		case isHolder && cp.hasClaim && cp.endsCopying():
+			cp.claim.Generation, cp.part = cp.nextGeneration(), nil
+			own = append(own, cp.claim)
+		case isHolder && !cp.status.Holds && !cp.status.Whole && cp.hasOtherCopy():
+			cp.giveUpClaim(Decision{Reason: reasonLostCopy})
+		case isHolder && !cp.isMember():
+			cp.awaitRestore()
 			kept = true
-		case isHolder && (r.hasClaim || r.status.Holds):
-			kept = p.planHolder(r, kept) || kept
+		case isHolder && (cp.hasClaim || cp.status.Holds):
+			kept = cp.planHolder(kept) || kept
 		default:
-			p.yieldClaim(r)
-			kept = p.planStandby(r, kept) || kept
+			cp.yieldClaim()
+			kept = cp.planStandby(kept) || kept
 		}
 	}
 	return own, kept
@@ -246,22 +248,22 @@ const scaledAwayRetention = 7 * 24 * time.Hour
 
 // planScaledAway lets a slot's holder end the copying in time, as if the owner had turned copies off. The holder keeps
 // the data, and without a holder every copy stays. So the slot returns with its data.
-func (p *planner) planScaledAway(r *slotRole) {
-	if r.isMember() && r.data.holder == p.Self && r.status.Whole && p.hasLasted(CopyTimer{Slot: r.Slot, Kind: timerScaledAway}, scaledAwayRetention) {
-		r.want.Off, r.want.Mode, r.want.Hold, r.want.Voters = true, "", true, []stmt.Key{p.Self}
+func (p *copyPlanner) planScaledAway() {
+	if p.isMember() && p.data.holder == p.Self && p.status.Whole && p.hasLasted(CopyTimer{Slot: p.Slot, Kind: timerScaledAway}, scaledAwayRetention) {
+		p.want.Off, p.want.Mode, p.want.Hold, p.want.Voters = true, "", true, []stmt.Key{p.Self}
 	}
 }
 
-func (r *slotRole) hasOtherCopy(self stmt.Key) bool {
-	return slices.ContainsFunc(r.data.parts, func(c crdt.Claim) bool { return c.Node != self && c.Copy.Whole })
+func (p *copyPlanner) hasOtherCopy() bool {
+	return slices.ContainsFunc(p.data.parts, func(c crdt.Claim) bool { return c.Node != p.Self && c.Copy.Whole })
 }
 
 // nextGeneration returns a generation above all claims and parts of the slot. It is odd, like that
 // of every claim that has the data; see takeback.go.
-func (r *slotRole) nextGeneration() uint64 {
-	highest := r.data.generation
-	for _, c := range r.claims {
-		if c.Slot == r.Slot.Slot {
+func (p *copyPlanner) nextGeneration() uint64 {
+	highest := p.data.generation
+	for _, c := range p.claims {
+		if c.Slot == p.Slot.Slot {
 			highest = max(highest, c.Generation)
 		}
 	}
@@ -270,72 +272,72 @@ func (r *slotRole) nextGeneration() uint64 {
 
 // endsCopying reports whether a holder that is no longer a member goes on with the disks that it has.
 // Either the owner has turned copies off, or this node has lost its record and no other has the data.
-func (p *planner) endsCopying(r *slotRole) bool {
-	_, hasVM := p.VMs[appspec.VMID(r.Instance, r.Slot.Slot)]
-	_, restores := r.spec.Restores[r.Slot.Slot]
+func (p *copyPlanner) endsCopying() bool {
+	_, hasVM := p.VMs[appspec.VMID(p.Instance, p.Slot.Slot)]
+	_, restores := p.spec.Restores[p.Slot.Slot]
 	switch {
-	case r.isMember():
+	case p.isMember():
 		return false
-	case r.hasOtherCopy(p.Self):
-		return hasVM && !r.spec.HasCopies()
+	case p.hasOtherCopy():
+		return hasVM && !p.spec.HasCopies()
 	}
-	return hasVM || restores || !r.spec.HasCopies()
+	return hasVM || restores || !p.spec.HasCopies()
 }
 
 // awaitRestore keeps the claim of a holder that has lost the only copy, so that no node starts empty.
-func (p *planner) awaitRestore(r *slotRole) {
-	c := r.claim
-	c.Phase, c.SpecGeneration = crdt.ClaimUnhealthy, r.spec.Generation
+func (p *copyPlanner) awaitRestore() {
+	c := p.claim
+	c.Phase, c.SpecGeneration = crdt.ClaimUnhealthy, p.spec.Generation
 	clearVMState(&c, VMStatus{})
 	setReason(&c, codes.AwaitsData, reasonLostOnlyCopy)
 	p.out.Claims = append(p.out.Claims, c)
-	p.keep[r.spec.Pack] = true
+	p.keep[p.spec.Pack] = true
 }
 
 // yieldClaim gives up any claim on a slot whose record names another node.
-func (p *planner) yieldClaim(r *slotRole) {
-	d := Decision{Other: r.data.holder, Reason: fmt.Sprintf(reasonTakenOver, p.World.nodeName(r.data.holder))}
-	if r.before.Handover != 0 {
+func (p *copyPlanner) yieldClaim() {
+	d := Decision{Other: p.data.holder, Reason: fmt.Sprintf(reasonTakenOver, p.World.nodeName(p.data.holder))}
+	if p.before.Handover != 0 {
 		d.Change, d.Reason = HandedOver, ""
 	}
-	p.giveUpClaim(r, d)
+	p.giveUpClaim(d)
 }
 
-func (p *planner) giveUpClaim(r *slotRole, d Decision) {
-	if !r.hasClaim {
+func (p *copyPlanner) giveUpClaim(d Decision) {
+	if !p.hasClaim {
 		return
 	}
-	d.Slot = r.Slot
+	d.Slot = p.Slot
 	p.recordReason(d)
-	p.releaseClaim(r.claim, codes.Released, cmp.Or(d.Reason, fmt.Sprintf(reasonTakenOver, p.World.nodeName(r.data.holder))))
+	p.releaseClaim(p.claim, codes.Released, cmp.Or(d.Reason, fmt.Sprintf(reasonTakenOver, p.World.nodeName(p.data.holder))))
 }
 
 // finishCopies completes the plan of an instance: it adds this node's parts to the claims from
 // firstClaim on, publishes the other parts, and lists the wants.
-func (p *planner) finishCopies(s *appspec.Spec, roles []*slotRole, firstClaim int) {
+func (p *planner) finishCopies(s *appspec.Spec, copied []*copyPlanner, firstClaim int) {
 	claims := p.out.Claims[firstClaim:]
 	for i := range claims {
 		c := &claims[i]
 		c.Copy = nil
-		if !slices.ContainsFunc(roles, func(r *slotRole) bool { return r.Slot.Slot == c.Slot && r.part != nil }) && p.mayFound(s, c) {
+		if !slices.ContainsFunc(copied, func(cp *copyPlanner) bool { return cp.Slot.Slot == c.Slot && cp.part != nil }) && p.mayFound(s, c) {
 			want := newCopyWant(s, c.Slot)
 			want.Hold, want.Found = true, true
 			p.out.Copies = append(p.out.Copies, want)
 		}
 	}
-	for _, r := range roles {
-		at := slices.IndexFunc(claims, func(c crdt.Claim) bool { return c.Slot == r.Slot.Slot })
-		if r.isMember() && !r.data.exists() {
-			p.planOutdatedPart(r, claims, at)
+	for _, cp := range copied {
+		at := slices.IndexFunc(claims, func(c crdt.Claim) bool { return c.Slot == cp.Slot.Slot })
+		if cp.isMember() && !cp.data.exists() {
+			cp.planOutdatedPart(claims, at)
 		}
 		switch {
 		case at >= 0:
-			claims[at].Copy = r.part
-		case r.isMember():
-			p.publishPart(r.Slot, s.Owner, r.part)
+			claims[at].Copy = cp.part
+		case cp.isMember():
+			p.publishPart(cp.Slot, s.Owner, cp.part)
 		}
-		if r.isMember() {
-			p.out.Copies = append(p.out.Copies, r.want)
+		if cp.isMember() {
+			p.out.Copies = append(p.out.Copies, cp.want)
 		}
 	}
 }
@@ -362,15 +364,15 @@ func (p *planner) mayFound(s *appspec.Spec, c *crdt.Claim) bool {
 
 // planOutdatedPart decides about this node's part in a slot that a later claim runs without copies.
 // at is the position of this node's claim in claims, or negative.
-func (p *planner) planOutdatedPart(r *slotRole, claims []crdt.Claim, at int) {
+func (p *copyPlanner) planOutdatedPart(claims []crdt.Claim, at int) {
 	if at < 0 || claims[at].Phase == crdt.ClaimDraining {
 		return // the former holder tells this node to drop its copy
 	}
-	r.want.Hold = r.status.Holder == p.Self
-	if h := p.World.slotHolders(r.spec, r.claims, r.Slot.Slot); len(h) > 0 && h[0].Node == p.Self { // the later claim's node is away
-		claims[at].Generation = r.nextGeneration()
+	p.want.Hold = p.status.Holder == p.Self
+	if h := p.World.slotHolders(p.spec, p.claims, p.Slot.Slot); len(h) > 0 && h[0].Node == p.Self { // the later claim's node is away
+		claims[at].Generation = p.nextGeneration()
 	}
-	r.part.Generation = max(r.part.Generation, claims[at].Generation)
+	p.part.Generation = max(p.part.Generation, claims[at].Generation)
 }
 
 // planOrphanParts ends this node's parts in deleted instances. It keeps those in instances that are

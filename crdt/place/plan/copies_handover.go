@@ -38,21 +38,21 @@ type handover struct {
 func (h handover) isForbidden() bool { return h.prohibition.text != "" }
 
 // planHandover decides whether the holder passes its replica on. It notes the end of a move in c.
-func (p *planner) planHandover(r *slotRole, c *crdt.Claim) handover {
-	s := r.spec
+func (p *copyPlanner) planHandover(c *crdt.Claim) handover {
+	s := p.spec
 	for key, at := range p.Timers.Copies { // any order: entries are independent
-		if key.Slot == r.Slot && key.Kind == timerGaveUp && !p.isDue(at+handoverPause) {
+		if key.Slot == p.Slot && key.Kind == timerGaveUp && !p.isDue(at+handoverPause) {
 			p.copyTimer(key)
 		}
 	}
 	if why := p.prohibition(s, *c); why.text != "" {
-		return p.leaveAtOnce(r, why)
+		return p.leaveAtOnce(why)
 	}
 	move, ordered := pendingMove(s, *c)
 	if ordered && move.To == p.Self {
 		c.Move, ordered, move = crdt.MoveResult{ID: move.ID}, false, appspec.Move{}
 	}
-	if ordered && r.before.Handover == 0 {
+	if ordered && p.before.Handover == 0 {
 		if why := p.quotaMoveRefusal(s, *c); why != "" {
 			c.Move, ordered, move = crdt.MoveResult{ID: move.ID, Failed: why}, false, appspec.Move{}
 		}
@@ -63,7 +63,7 @@ func (p *planner) planHandover(r *slotRole, c *crdt.Claim) handover {
 		}
 		return handover{}
 	}
-	failed := r.part.Parked || p.hasFailedHere(r, *c)
+	failed := p.part.Parked || p.hasFailedHere(*c)
 	if !s.HasCopies() || p.self == nil {
 		return handover{}
 	}
@@ -71,31 +71,31 @@ func (p *planner) planHandover(r *slotRole, c *crdt.Claim) handover {
 	if !mustLeave && p.Sheds != appspec.VMID(s.ID, c.Slot) {
 		return handover{}
 	}
-	if r.before.Handover == 0 && !failed && !p.leavesWithHost(s) && p.awaitsTrial(s, *c) {
+	if p.before.Handover == 0 && !failed && !p.leavesWithHost(s) && p.awaitsTrial(s, *c) {
 		return handover{}
 	}
-	p.keepLiveFailure(r)
-	target, failure := p.chooseTarget(r, move, ordered, func(k stmt.Key) bool { return mustLeave || p.couldLendAll(s, k) })
+	p.keepLiveFailure()
+	target, failure := p.chooseTarget(move, ordered, func(k stmt.Key) bool { return mustLeave || p.couldLendAll(s, k) })
 	if !target.IsZero() {
 		p.out.Moving++
 	}
 	h := handover{target: target}
 	if failure == "" {
-		h.step, failure = p.nextHandoverStep(r, target, ordered)
+		h.step, failure = p.nextHandoverStep(target, ordered)
 	}
 	if failure == "" {
 		if h.step == crdt.HandoverLive {
-			r.want.MoveTo, p.isHandingOver = target, true
+			p.want.MoveTo, p.isHandingOver = target, true
 		} else if h.step != 0 {
-			r.want.HandTo, p.isHandingOver = target, true
+			p.want.HandTo, p.isHandingOver = target, true
 		}
 		return h
 	}
 	if !target.IsZero() {
-		key := CopyTimer{r.Slot, timerGaveUp, target}
+		key := CopyTimer{p.Slot, timerGaveUp, target}
 		p.copyTimer(key)
 		p.out.Timers.Copies[key] = p.Now
-		if r.before.Handover == crdt.HandoverLive {
+		if p.before.Handover == crdt.HandoverLive {
 			p.out.Timers.Copies[key] += liveRetry - handoverPause
 		}
 		p.wakeAt(p.Now + time.Second) // to try another node
@@ -108,12 +108,12 @@ func (p *planner) planHandover(r *slotRole, c *crdt.Claim) handover {
 
 // leaveAtOnce hands a replica that this node must not run to the standby whose turn comes first. That
 // standby may no longer see this node's claim, and then takes over as from a forgotten node.
-func (p *planner) leaveAtOnce(r *slotRole, why cause) handover {
+func (p *copyPlanner) leaveAtOnce(why cause) handover {
 	h := handover{prohibition: why}
-	r.want.Off = false
-	for _, k := range p.World.takeoverTurns(r.spec, r.data, p.usedBy) {
+	p.want.Off = false
+	for _, k := range p.World.takeoverTurns(p.spec, p.data, p.usedBy) {
 		if k != p.Self {
-			r.want.HandTo, h.target, h.step = k, k, r.stoppingStep(k)
+			p.want.HandTo, h.target, h.step = k, k, p.stoppingStep(k)
 			break
 		}
 	}
@@ -121,8 +121,8 @@ func (p *planner) leaveAtOnce(r *slotRole, why cause) handover {
 }
 
 // stoppingStep returns the step of a holder that consents to a takeover by target.
-func (r *slotRole) stoppingStep(target stmt.Key) crdt.Handover {
-	if r.status.Released && r.before.Handover != 0 && targetOf(r.before) == target {
+func (p *copyPlanner) stoppingStep(target stmt.Key) crdt.Handover {
+	if p.status.Released && p.before.Handover != 0 && targetOf(p.before) == target {
 		return crdt.HandoverReleased
 	}
 	return crdt.HandoverStopping
@@ -130,45 +130,45 @@ func (r *slotRole) stoppingStep(target stmt.Key) crdt.Handover {
 
 // hasFailedHere reports whether the replica has failed on this node for the takeover delay. It also
 // marks this node, so that the replica does not come back.
-func (p *planner) hasFailedHere(r *slotRole, c crdt.Claim) bool {
+func (p *copyPlanner) hasFailedHere(c crdt.Claim) bool {
 	switch {
-	case r.before.Handover != 0: // the claim shows the VM as stopped
-		return r.part.FailedAt != 0
-	case c.Why().Code == codes.LacksDisk && c.SpecGeneration == r.spec.Generation: // it goes on until it meets that disk
-	case c.Phase != crdt.ClaimFailed || isOutdatedFailure(r.spec, c):
-		r.part.FailedAt = 0
+	case p.before.Handover != 0: // the claim shows the VM as stopped
+		return p.part.FailedAt != 0
+	case c.Why().Code == codes.LacksDisk && c.SpecGeneration == p.spec.Generation: // it goes on until it meets that disk
+	case c.Phase != crdt.ClaimFailed || isOutdatedFailure(p.spec, c):
+		p.part.FailedAt = 0
 		return false
 	}
-	r.part.FailedAt = r.spec.Generation
-	return p.isDue(firstSeen(p.Timers.Failed, p.out.Timers.Failed, r.Slot, p.Now) + p.TakeoverDelay)
+	p.part.FailedAt = p.spec.Generation
+	return p.isDue(firstSeen(p.Timers.Failed, p.out.Timers.Failed, p.Slot, p.Now) + p.TakeoverDelay)
 }
 
 // chooseTarget returns the node that the replica moves to, or why there is none. It keeps the present
 // target while that is possible.
-func (p *planner) chooseTarget(r *slotRole, move appspec.Move, ordered bool, suits func(stmt.Key) bool) (target stmt.Key, failure string) {
-	s := r.spec
+func (p *copyPlanner) chooseTarget(move appspec.Move, ordered bool, suits func(stmt.Key) bool) (target stmt.Key, failure string) {
+	s := p.spec
 	if !move.To.IsZero() {
 		// A former holder that has just returned gives its claim up in a moment. Until then it is not prepared.
-		isBack := r.before.Handover == 0 && !p.World.isOut(move.To) &&
-			slices.ContainsFunc(r.claims, func(c crdt.Claim) bool {
-				return c.Node == move.To && c.Slot == r.Slot.Slot && c.Phase != crdt.ClaimFailed
+		isBack := p.before.Handover == 0 && !p.World.isOut(move.To) &&
+			slices.ContainsFunc(p.claims, func(c crdt.Claim) bool {
+				return c.Node == move.To && c.Slot == p.Slot.Slot && c.Phase != crdt.ClaimFailed
 			})
-		if why := p.targetRefusal(s, r.data, move.To); why != "" && !isBack {
+		if why := p.targetRefusal(s, p.data, move.To); why != "" && !isBack {
 			return target, p.World.nodeName(move.To) + " " + why
 		}
 		return move.To, ""
 	}
 	able := func(k stmt.Key) bool {
-		_, gaveUp := p.out.Timers.Copies[CopyTimer{r.Slot, timerGaveUp, k}]
-		return k != p.Self && (ordered || !gaveUp) && suits(k) && p.targetRefusal(s, r.data, k) == ""
+		_, gaveUp := p.out.Timers.Copies[CopyTimer{p.Slot, timerGaveUp, k}]
+		return k != p.Self && (ordered || !gaveUp) && suits(k) && p.targetRefusal(s, p.data, k) == ""
 	}
-	if target = targetOf(r.before); able(target) {
+	if target = targetOf(p.before); able(target) {
 		return target, ""
 	}
-	if r.before.Handover != 0 { // do not stay down for another try
-		return target, p.World.nodeName(target) + " " + p.targetRefusal(s, r.data, target)
+	if p.before.Handover != 0 { // do not stay down for another try
+		return target, p.World.nodeName(target) + " " + p.targetRefusal(s, p.data, target)
 	}
-	for _, k := range p.World.takeoverTurns(s, r.data, p.usedBy) {
+	for _, k := range p.World.takeoverTurns(s, p.data, p.usedBy) {
 		if able(k) {
 			return k, ""
 		}
@@ -200,24 +200,24 @@ func (p *planner) targetRefusal(s *appspec.Spec, d copiedSlot, k stmt.Key) strin
 
 // nextHandoverStep returns the step of a move to target, or why the move has failed. Unless the owner
 // has ordered the move, a node stops one replica at a time.
-func (p *planner) nextHandoverStep(r *slotRole, target stmt.Key, ordered bool) (step crdt.Handover, failure string) {
+func (p *copyPlanner) nextHandoverStep(target stmt.Key, ordered bool) (step crdt.Handover, failure string) {
 	name := p.World.nodeName(target)
-	if r.before.Handover == crdt.HandoverLive && targetOf(r.before) == target {
-		return p.nextLiveStep(r, target)
+	if p.before.Handover == crdt.HandoverLive && targetOf(p.before) == target {
+		return p.nextLiveStep(target)
 	}
-	if r.before.Handover != 0 && targetOf(r.before) == target {
-		r.part.Restarts = r.before.Restarts
-		vm, exists := p.VMs[appspec.VMID(r.Instance, r.Slot.Slot)]
-		if (!exists || vm.Phase == VMStopped) && p.hasLasted(CopyTimer{r.Slot, timerReleased, target}, handoverLimit) {
-			return 0, fmt.Sprintf("%s did not take over within %s%s", name, FormatDuration(handoverLimit), withSeparator(": ", r.data.partOf(target).Waits))
+	if p.before.Handover != 0 && targetOf(p.before) == target {
+		p.part.Restarts = p.before.Restarts
+		vm, exists := p.VMs[appspec.VMID(p.Instance, p.Slot.Slot)]
+		if (!exists || vm.Phase == VMStopped) && p.hasLasted(CopyTimer{p.Slot, timerReleased, target}, handoverLimit) {
+			return 0, fmt.Sprintf("%s did not take over within %s%s", name, FormatDuration(handoverLimit), withSeparator(": ", p.data.partOf(target).Waits))
 		}
-		return r.stoppingStep(target), ""
+		return p.stoppingStep(target), ""
 	}
-	r.want.Target = target
-	peer := peerIn(r.status.Peers, target)
+	p.want.Target = target
+	peer := peerIn(p.status.Peers, target)
 	// A host that shuts down cannot wait. It keeps the checkpoints, as does a node that gives up below.
-	if peer.State == crdt.CopyInStep && slices.Contains(r.status.LackCheckpoints, target) && !p.leavesWithHost(r.spec) {
-		if peer.Problem == "" || !p.hasLasted(CopyTimer{r.Slot, timerUncopied, target}, checkpointsLimit) {
+	if peer.State == crdt.CopyInStep && slices.Contains(p.status.LackCheckpoints, target) && !p.leavesWithHost(p.spec) {
+		if peer.Problem == "" || !p.hasLasted(CopyTimer{p.Slot, timerUncopied, target}, checkpointsLimit) {
 			return 0, ""
 		}
 		if ordered {
@@ -226,11 +226,11 @@ func (p *planner) nextHandoverStep(r *slotRole, target stmt.Key, ordered bool) (
 	}
 	switch {
 	case peer.State == crdt.CopyCatchingUp:
-	case r.status.Holds && peer.State == crdt.CopyInStep && r.data.partOf(target).Prepared >= max(r.spec.Generation, 1):
-		if ordered || r.part.Parked || !p.isHandingOver {
-			return p.firstHandoverStep(r, ordered), ""
+	case p.status.Holds && peer.State == crdt.CopyInStep && p.data.partOf(target).Prepared >= max(p.spec.Generation, 1):
+		if ordered || p.part.Parked || !p.isHandingOver {
+			return p.firstHandoverStep(ordered), ""
 		}
-	case !p.hasLasted(CopyTimer{r.Slot, timerPreparing, target}, prepareLimit):
+	case !p.hasLasted(CopyTimer{p.Slot, timerPreparing, target}, prepareLimit):
 	case peer.State == crdt.CopyInStep:
 		return 0, name + " did not get the pack, the secrets or room in time"
 	default:
@@ -243,6 +243,6 @@ func (p *planner) nextHandoverStep(r *slotRole, target stmt.Key, ordered bool) (
 // other replicas stay, because they start again with their disks after a reboot.
 
 // leavesWithHost reports whether a copied replica moves because this node's host shuts down.
-func (p *planner) leavesWithHost(s *appspec.Spec) bool {
+func (p *copyPlanner) leavesWithHost(s *appspec.Spec) bool {
 	return p.Leaving && s.Phase != appspec.PhaseStopped
 }

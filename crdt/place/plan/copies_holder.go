@@ -17,51 +17,51 @@ import (
 // planHolder plans a copied slot whose newest record names this node. It claims the slot if the node
 // has just won it. kept is true if the node already keeps another slot of the instance, and the result
 // tells whether it keeps this one.
-func (p *planner) planHolder(r *slotRole, kept bool) bool {
-	s, c := r.spec, r.claim
-	over := p.excessOf(s, r.Slot.Slot)
+func (p *copyPlanner) planHolder(kept bool) bool {
+	s, c := p.spec, p.claim
+	over := p.excessOf(s, p.Slot.Slot)
 	switch {
-	case unsupportedReason(s) != "" && r.hasClaim:
+	case unsupportedReason(s) != "" && p.hasClaim:
 		p.releaseClaim(c, codes.Unsupported, unsupportedReason(s))
 		return false
-	case over.stops() && r.hasClaim:
+	case over.stops() && p.hasClaim:
 		p.releaseClaim(c, codes.OverQuota, over.why)
 		return false
 	case unsupportedReason(s) != "", over.stops():
 		return false
-	case !r.hasClaim:
-		c = p.claimTakenOver(r)
+	case !p.hasClaim:
+		c = p.claimTakenOver()
 	case c.Phase == crdt.ClaimDraining: // it was released on an earlier view
 		c.Phase = crdt.ClaimLaunching
 	}
-	r.want.Hold, r.want.Override = true, p.orderOfHolder(r, c)
+	p.want.Hold, p.want.Override = true, p.orderOfHolder(c)
 	_, hasVM := p.VMs[appspec.VMID(c.Instance, c.Slot)]
-	r.part.Parked = (!hasVM || r.before.Parked) && !kept && !p.runsOtherSlot(r) && place.OutOfBounds(*s) == "" && !over.change && p.tryReserve(s, c) != ""
-	h := p.planHandover(r, &c)
-	p.chooseMembers(r, h.target)
-	kept = p.planHolderVM(r, c, h, kept)
+	p.part.Parked = (!hasVM || p.before.Parked) && !kept && !p.runsOtherSlot() && place.OutOfBounds(*s) == "" && !over.change && p.tryReserve(s, c) != ""
+	h := p.planHandover(&c)
+	p.chooseMembers(h.target)
+	kept = p.planHolderVM(c, h, kept)
 	_, restores := s.Restores[c.Slot]
-	r.part.Unsafe = restores && !r.status.Safe
-	r.part.Generation, r.part.Handover, r.part.Peers = max(r.part.Generation, c.Generation), h.step, p.reportPeers(r, h.target)
+	p.part.Unsafe = restores && !p.status.Safe
+	p.part.Generation, p.part.Handover, p.part.Peers = max(p.part.Generation, c.Generation), h.step, p.reportPeers(h.target)
 	return kept
 }
 
 // claimTakenOver returns the first claim of a node that has won a takeover.
-func (p *planner) claimTakenOver(r *slotRole) crdt.Claim {
-	d := p.vacancyDecision(r.spec, r.claims, r.Slot.Slot)
+func (p *copyPlanner) claimTakenOver() crdt.Claim {
+	d := p.vacancyDecision(p.spec, p.claims, p.Slot.Slot)
 	d.Change = TookOver
-	c := p.newClaim(r.spec, r.claims, r.Slot.Slot)
-	p.describeHandover(r, &d, &c)
+	c := p.newClaim(p.spec, p.claims, p.Slot.Slot)
+	p.describeHandover(&d, &c)
 	p.recordReason(d)
-	c.Generation, c.Release = r.nextGeneration(), inheritRelease(r, c, d.Other)
-	p.reserveRoom(r)
+	c.Generation, c.Release = p.nextGeneration(), p.inheritRelease(c, d.Other)
+	p.reserveRoom()
 	return c
 }
 
 // reserveRoom counts the replica of a copied slot in this node's usage. Its disk counts already.
-func (p *planner) reserveRoom(r *slotRole) {
-	need := keptRoom(r.spec)
-	if r.status.HasCopy {
+func (p *copyPlanner) reserveRoom() {
+	need := keptRoom(p.spec)
+	if p.status.HasCopy {
 		need.Disk = 0
 	}
 	p.ownUsage = addResources(p.ownUsage, need)
@@ -69,8 +69,8 @@ func (p *planner) reserveRoom(r *slotRole) {
 
 // planHolderVM plans the holder's VM, and adds its claim. The holder never drops its claim for lack of
 // room, because no other node may take over until it hands the slot on.
-func (p *planner) planHolderVM(r *slotRole, c crdt.Claim, h handover, kept bool) bool {
-	s, id := r.spec, appspec.VMID(c.Instance, c.Slot)
+func (p *copyPlanner) planHolderVM(c crdt.Claim, h handover, kept bool) bool {
+	s, id := p.spec, appspec.VMID(c.Instance, c.Slot)
 	vm, exists := p.VMs[id]
 	first, firstVM, refusal := len(p.out.Claims), len(p.out.VMs), place.OutOfBounds(*s)
 	if over := p.excessOf(s, c.Slot); over.change {
@@ -80,18 +80,18 @@ func (p *planner) planHolderVM(r *slotRole, c crdt.Claim, h handover, kept bool)
 		}
 	}
 	switch {
-	case exists && p.isSwitching(r, h):
+	case exists && p.isSwitching(h):
 		p.keep[c.Pack] = true
 		p.out.Claims, p.out.VMs = append(p.out.Claims, c), append(p.out.VMs, unchangedVM(c, vm, true))
-	case r.part.Parked && !exists && !h.isForbidden():
+	case p.part.Parked && !exists && !h.isForbidden():
 		p.planStoppedVM(s, c)
-	case h.step != 0 && h.step != crdt.HandoverLive || h.isForbidden() || r.part.Parked:
+	case h.step != 0 && h.step != crdt.HandoverLive || h.isForbidden() || p.part.Parked:
 		p.keep[c.Pack], p.keep[s.Pack] = true, true
 		p.stopVM(s, c, vm, exists)
-		if exists && vm.Why.Code == codes.SwitchedOff && s.Phase != appspec.PhaseStopped && !h.isForbidden() && !r.part.Parked {
+		if exists && vm.Why.Code == codes.SwitchedOff && s.Phase != appspec.PhaseStopped && !h.isForbidden() && !p.part.Parked {
 			p.out.VMs[firstVM].Run = true // it stays off, and a stop would make its next node start it
 		}
-	case !exists && (kept || p.runsOtherSlot(r)):
+	case !exists && (kept || p.runsOtherSlot()):
 		p.failClaim(s, c, reasonSecondSlot)
 		return false
 	case refusal != "" && s.Phase != appspec.PhaseStopped:
@@ -101,7 +101,7 @@ func (p *planner) planHolderVM(r *slotRole, c crdt.Claim, h handover, kept bool)
 	case s.Phase == appspec.PhaseStopped && !exists:
 		p.planStoppedVM(s, c)
 	default:
-		p.planVM(s, r.claims, c)
+		p.planVM(s, p.claims, c)
 	}
 	if len(p.out.Claims) == first {
 		p.failClaim(s, c, cmp.Or(refusal, reasonNoRoom))
@@ -114,9 +114,9 @@ func (p *planner) planHolderVM(r *slotRole, c crdt.Claim, h handover, kept bool)
 		setReason(o, codes.NoNode, reasonForbidden+reasonNoSuccessor)
 	case h.step != 0:
 		setReason(o, codes.Moving, fmt.Sprintf(reasonMoves, p.World.nodeName(h.target)))
-	case r.part.Parked && h.target.IsZero():
+	case p.part.Parked && h.target.IsZero():
 		setReason(o, codes.NoNode, reasonParked)
-	case !r.part.Parked && (o.Reason != "" || !o.Ready):
+	case !p.part.Parked && (o.Reason != "" || !o.Ready):
 	case !h.target.IsZero():
 		setReason(o, codes.Moving, fmt.Sprintf(reasonMovesLater, p.World.nodeName(h.target)))
 	case p.self != nil && p.self.Draining:
@@ -138,13 +138,13 @@ func (p *planner) planStoppedVM(s *appspec.Spec, c crdt.Claim) {
 	}
 }
 
-func (p *planner) runsOtherSlot(r *slotRole) bool {
-	return slices.ContainsFunc(r.claims, func(c crdt.Claim) bool {
-		return c.Node == p.Self && c.Slot != r.Slot.Slot && c.Slot < r.spec.Replicas && c.Phase != crdt.ClaimFailed && c.Phase != crdt.ClaimDraining
+func (p *copyPlanner) runsOtherSlot() bool {
+	return slices.ContainsFunc(p.claims, func(c crdt.Claim) bool {
+		return c.Node == p.Self && c.Slot != p.Slot.Slot && c.Slot < p.spec.Replicas && c.Phase != crdt.ClaimFailed && c.Phase != crdt.ClaimDraining
 	})
 }
 
-func (p *planner) failClaim(s *appspec.Spec, c crdt.Claim, why string) {
+func (p *copyPlanner) failClaim(s *appspec.Spec, c crdt.Claim, why string) {
 	c.Phase, c.SpecGeneration = crdt.ClaimFailed, s.Generation
 	setReason(&c, codes.NoNode, why)
 	p.keepFailedClaim(c)
@@ -155,7 +155,7 @@ const reportEvery = 10 * time.Second
 
 // reportPeers returns the holder's standbys and voters for its claim. Those that it wants come first,
 // in the order of its choice.
-func (p *planner) reportPeers(r *slotRole, target stmt.Key) []crdt.CopyPeer {
+func (p *copyPlanner) reportPeers(target stmt.Key) []crdt.CopyPeer {
 	var peers []crdt.CopyPeer
 	add := func(role crdt.CopyRoles, nodes ...stmt.Key) {
 		for _, k := range nodes {
@@ -166,14 +166,14 @@ func (p *planner) reportPeers(r *slotRole, target stmt.Key) []crdt.CopyPeer {
 			}
 		}
 	}
-	add(crdt.WantedStandby, r.want.Standbys...)
+	add(crdt.WantedStandby, p.want.Standbys...)
 	add(crdt.Target, target)
-	add(crdt.ListedStandby, r.status.Standbys...)
-	add(crdt.ListedVoter, r.status.Voters...)
-	add(crdt.WantedVoter, r.want.Voters...)
+	add(crdt.ListedStandby, p.status.Standbys...)
+	add(crdt.ListedVoter, p.status.Voters...)
+	add(crdt.WantedVoter, p.want.Voters...)
 	isFresh := true
-	key := (CopyTimer{Slot: r.Slot, Kind: timerReported})
-	if slices.ContainsFunc(r.status.Peers, func(o crdt.CopyPeer) bool { return o.State != crdt.CopyInStep }) {
+	key := (CopyTimer{Slot: p.Slot, Kind: timerReported})
+	if slices.ContainsFunc(p.status.Peers, func(o crdt.CopyPeer) bool { return o.State != crdt.CopyInStep }) {
 		if isFresh = p.hasLasted(key, reportEvery); isFresh {
 			p.out.Timers.Copies[key] = p.Now
 			p.wakeAt(p.Now + reportEvery)
@@ -181,7 +181,7 @@ func (p *planner) reportPeers(r *slotRole, target stmt.Key) []crdt.CopyPeer {
 	}
 	for i := range peers {
 		if peer := &peers[i]; peer.Is(crdt.WantedStandby | crdt.ListedStandby) {
-			describeStandby(peer, peerIn(r.status.Peers, peer.Node), peerIn(r.before.Peers, peer.Node), isFresh)
+			describeStandby(peer, peerIn(p.status.Peers, peer.Node), peerIn(p.before.Peers, peer.Node), isFresh)
 		}
 	}
 	return peers

@@ -31,22 +31,22 @@ const (
 )
 
 // firstHandoverStep returns the step with which a holder begins to hand over to a prepared target.
-func (p *planner) firstHandoverStep(r *slotRole, ordered bool) crdt.Handover {
-	s := r.spec
-	vm, exists := p.VMs[appspec.VMID(r.Instance, r.Slot.Slot)]
-	failedAt, hasFailed := p.out.Timers.Copies[CopyTimer{Slot: r.Slot, Kind: timerLiveFailed}]
+func (p *copyPlanner) firstHandoverStep(ordered bool) crdt.Handover {
+	s := p.spec
+	vm, exists := p.VMs[appspec.VMID(p.Instance, p.Slot.Slot)]
+	failedAt, hasFailed := p.out.Timers.Copies[CopyTimer{Slot: p.Slot, Kind: timerLiveFailed}]
 	switch {
-	case !r.status.MovesLive || !exists || vm.Phase == VMStopped || s.Phase == appspec.PhaseStopped:
+	case !p.status.MovesLive || !exists || vm.Phase == VMStopped || s.Phase == appspec.PhaseStopped:
 	case s.IsConfidential():
-		r.part.Restarts = "it is confidential"
+		p.part.Restarts = "it is confidential"
 	case vm.Leased:
-		r.part.Restarts = "it has PARTITION fence"
+		p.part.Restarts = "it has PARTITION fence"
 	case !vm.Ready:
-		r.part.Restarts = "its VM is not ready"
+		p.part.Restarts = "its VM is not ready"
 	case !vm.runs(s):
-		r.part.Restarts = "its VM does not run the instance's present release"
+		p.part.Restarts = "its VM does not run the instance's present release"
 	case !ordered && hasFailed && p.Now >= failedAt+liveLimit:
-		r.part.Restarts = "its live moves kept failing"
+		p.part.Restarts = "its live moves kept failing"
 	default:
 		return crdt.HandoverLive
 	}
@@ -54,51 +54,51 @@ func (p *planner) firstHandoverStep(r *slotRole, ordered bool) crdt.Handover {
 }
 
 // nextLiveStep returns the step after HandoverLive, or why the move has failed.
-func (p *planner) nextLiveStep(r *slotRole, target stmt.Key) (step crdt.Handover, failure string) {
-	switch move := r.status.Move; {
+func (p *copyPlanner) nextLiveStep(target stmt.Key) (step crdt.Handover, failure string) {
+	switch move := p.status.Move; {
 	case move.Impossible, move.HandedOver && move.Reason != "":
-		r.part.Restarts = move.Reason
+		p.part.Restarts = move.Reason
 		return crdt.HandoverStopping, ""
-	case move.HandedOver && p.hasSwitchedFor(r):
+	case move.HandedOver && p.hasSwitchedFor():
 		return crdt.HandoverStopping, "" // the target may have lost the VM, and then boots it
 	case move.Reason != "":
-		p.copyTimer(CopyTimer{Slot: r.Slot, Kind: timerLiveFailed})
+		p.copyTimer(CopyTimer{Slot: p.Slot, Kind: timerLiveFailed})
 		return 0, "the live move to " + p.World.nodeName(target) + " failed: " + move.Reason
 	}
 	return crdt.HandoverLive, ""
 }
 
 // hasSwitchedFor reports whether the VM has been paused for the target for switchLimit.
-func (p *planner) hasSwitchedFor(r *slotRole) bool {
-	return p.hasLasted(CopyTimer{Slot: r.Slot, Kind: timerSwitching}, switchLimit)
+func (p *copyPlanner) hasSwitchedFor() bool {
+	return p.hasLasted(CopyTimer{Slot: p.Slot, Kind: timerSwitching}, switchLimit)
 }
 
 // keepLiveFailure remembers a failed live move for as long as the replica tries to leave.
-func (p *planner) keepLiveFailure(r *slotRole) {
-	key := CopyTimer{Slot: r.Slot, Kind: timerLiveFailed}
+func (p *copyPlanner) keepLiveFailure() {
+	key := CopyTimer{Slot: p.Slot, Kind: timerLiveFailed}
 	if _, failed := p.Timers.Copies[key]; failed {
 		p.copyTimer(key)
 	}
 }
 
 // isSwitching reports whether the holder's claim must stay as it was published.
-func (p *planner) isSwitching(r *slotRole, h handover) bool {
-	return h.step == crdt.HandoverLive && r.hasClaim && !r.status.Holds && !p.hasSwitchedFor(r)
+func (p *copyPlanner) isSwitching(h handover) bool {
+	return h.step == crdt.HandoverLive && p.hasClaim && !p.status.Holds && !p.hasSwitchedFor()
 }
 
 // planArrival defines the VM of a standby that receives its memory, or that has resumed it and waits for
 // the voters. The VM does not boot, because only a takeover gives it the disks.
-func (p *planner) planArrival(r *slotRole) {
-	id := appspec.VMID(r.Instance, r.Slot.Slot)
-	if _, exists := p.VMs[id]; !exists && !r.want.Hold {
-		p.reserveRoom(r)
+func (p *copyPlanner) planArrival() {
+	id := appspec.VMID(p.Instance, p.Slot.Slot)
+	if _, exists := p.VMs[id]; !exists && !p.want.Hold {
+		p.reserveRoom()
 	}
-	p.keep[r.spec.Pack] = true
-	p.out.VMs = append(p.out.VMs, wantedVM(r.spec, crdt.Claim{Instance: r.Instance, Slot: r.Slot.Slot}))
+	p.keep[p.spec.Pack] = true
+	p.out.VMs = append(p.out.VMs, wantedVM(p.spec, crdt.Claim{Instance: p.Instance, Slot: p.Slot.Slot}))
 }
 
 // usageWithout returns this node's usage without the processors and memory of a slot's own VM.
-func (p *planner) usageWithout(slot Slot) crdt.Resources {
+func (p *copyPlanner) usageWithout(slot Slot) crdt.Resources {
 	used, own := p.ownUsage, p.reserved[appspec.VMID(slot.Instance, slot.Slot)]
 	used.CPUs, used.Memory = used.CPUs-own.CPUs, used.Memory-own.Memory
 	return used
@@ -106,11 +106,11 @@ func (p *planner) usageWithout(slot Slot) crdt.Resources {
 
 // describeHandover completes the decision and the first claim of a takeover to which the holder has
 // consented. That holder may have given up its claim already.
-func (p *planner) describeHandover(r *slotRole, d *Decision, c *crdt.Claim) {
-	from := r.data.partOf(d.Other)
-	restarts := cmp.Or(from.Restarts, r.before.Restarts)
-	switch _, hasVM := p.VMs[appspec.VMID(r.Instance, r.Slot.Slot)]; {
-	case r.before.Prepared != 0 && hasVM && restarts == "":
+func (p *copyPlanner) describeHandover(d *Decision, c *crdt.Claim) {
+	from := p.data.partOf(d.Other)
+	restarts := cmp.Or(from.Restarts, p.before.Restarts)
+	switch _, hasVM := p.VMs[appspec.VMID(p.Instance, p.Slot.Slot)]; {
+	case p.before.Prepared != 0 && hasVM && restarts == "":
 		d.Silent, d.Reason = 0, "that node has moved it here with its memory"
 	case from.Handover != 0 || restarts != "":
 		d.Silent, d.Reason = 0, "that node has handed it over"+withSeparator("; it restarts, because ", restarts)

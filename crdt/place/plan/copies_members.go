@@ -19,28 +19,28 @@ const ReplaceAfter = 10 * time.Minute
 
 // chooseMembers sets the standbys and voters that a holder wants. target is the node that the replica
 // moves to, or zero. It gets a copy in addition to the others.
-func (p *planner) chooseMembers(r *slotRole, target stmt.Key) {
-	if !r.spec.HasCopies() {
-		r.want.Voters = []stmt.Key{p.Self}
+func (p *copyPlanner) chooseMembers(target stmt.Key) {
+	if !p.spec.HasCopies() {
+		p.want.Voters = []stmt.Key{p.Self}
 		return
 	}
-	standbys := p.chooseStandbys(r, p.allowedStandbys(r.spec, r.Slot.Slot), target)
-	r.want.Standbys, r.want.Voters = standbys, p.chooseVoters(r, standbys)
+	standbys := p.chooseStandbys(p.allowedStandbys(p.spec, p.Slot.Slot), target)
+	p.want.Standbys, p.want.Voters = standbys, p.chooseVoters(standbys)
 	if !target.IsZero() && !slices.Contains(standbys, target) {
-		r.want.Standbys = append(standbys[:min(len(standbys), appspec.MaxCopies-2)], target)
+		p.want.Standbys = append(standbys[:min(len(standbys), appspec.MaxCopies-2)], target)
 	}
 }
 
 // chooseStandbys returns up to n standbys. Present ones stay. One that is away for long, is stuck, is
 // draining or has become too small stays only if no other node can replace it. So do all, if all are out.
-func (p *planner) chooseStandbys(r *slotRole, n int, target stmt.Key) []stmt.Key {
+func (p *copyPlanner) chooseStandbys(n int, target stmt.Key) []stmt.Key {
 	var chosen, weak []stmt.Key
-	for _, k := range r.presentMembers(p.Self, crdt.WantedStandby, r.status.Standbys) {
-		node, hasCopy := p.World.nodeRecord(k), r.data.partOf(k).HasCopy || slices.Contains(r.status.Standbys, k)
+	for _, k := range p.presentMembers(crdt.WantedStandby, p.status.Standbys) {
+		node, hasCopy := p.World.nodeRecord(k), p.data.partOf(k).HasCopy || slices.Contains(p.status.Standbys, k)
 		switch {
-		case !keepsCopies(node) || p.World.isDataExcluded(r.spec, node):
-		case !hasCopy && (k == target || !p.mayGetCopy(r.spec, node)):
-		case p.isLongAway(k) || p.isStalled(r, k) || node.Draining || p.World.ineligibleReason(node, r.spec) != "":
+		case !keepsCopies(node) || p.World.isDataExcluded(p.spec, node):
+		case !hasCopy && (k == target || !p.mayGetCopy(p.spec, node)):
+		case p.isLongAway(k) || p.isStalled(k) || node.Draining || p.World.ineligibleReason(node, p.spec) != "":
 			weak = append(weak, k)
 		default:
 			chosen = append(chosen, k)
@@ -52,8 +52,8 @@ func (p *planner) chooseStandbys(r *slotRole, n int, target stmt.Key) []stmt.Key
 		chosen, weak = slices.Clone(chosen[firstLive:]), slices.Concat(chosen[:firstLive], weak)
 	}
 	for len(chosen) < n {
-		k, found := p.bestNewMember(r.spec, chosen, func(node *crdt.Node) bool {
-			return !slices.Contains(weak, node.Key) && p.mayGetCopy(r.spec, node)
+		k, found := p.bestNewMember(p.spec, chosen, func(node *crdt.Node) bool {
+			return !slices.Contains(weak, node.Key) && p.mayGetCopy(p.spec, node)
 		})
 		if !found {
 			break
@@ -62,7 +62,7 @@ func (p *planner) chooseStandbys(r *slotRole, n int, target stmt.Key) []stmt.Key
 	}
 	chosen = append(chosen, weak...)
 	for i := 0; i < len(p.World.Nodes) && len(chosen) < n; i++ { // a node that cannot run the VM still saves the data
-		if node := &p.World.Nodes[i]; node.Key != p.Self && !slices.Contains(chosen, node.Key) && p.World.mayKeepData(r.spec, node) && p.mayGetCopy(r.spec, node) {
+		if node := &p.World.Nodes[i]; node.Key != p.Self && !slices.Contains(chosen, node.Key) && p.World.mayKeepData(p.spec, node) && p.mayGetCopy(p.spec, node) {
 			chosen = append(chosen, node.Key)
 		}
 	}
@@ -76,18 +76,18 @@ func (w World) mayKeepData(s *appspec.Spec, n *crdt.Node) bool {
 
 // presentMembers returns the other nodes that have a role, those that were wanted for it first. listed
 // are the record's nodes in that role.
-func (r *slotRole) presentMembers(self stmt.Key, role crdt.CopyRoles, listed []stmt.Key) []stmt.Key {
-	peers := r.before.Peers
+func (p *copyPlanner) presentMembers(role crdt.CopyRoles, listed []stmt.Key) []stmt.Key {
+	peers := p.before.Peers
 	if len(peers) == 0 {
-		peers = r.data.peers()
+		peers = p.data.peers()
 	}
 	all := append(peersWith(peers, role), listed...)
-	for _, c := range r.data.parts {
+	for _, c := range p.data.parts {
 		if role == crdt.WantedStandby && c.Copy.HasCopy {
 			all = append(all, c.Node)
 		}
 	}
-	return lists.Filter(lists.Unique(all), func(k stmt.Key) bool { return k != self })
+	return lists.Filter(lists.Unique(all), func(k stmt.Key) bool { return k != p.Self })
 }
 
 func keepsCopies(n *crdt.Node) bool {
@@ -112,27 +112,27 @@ func (w World) isDataExcluded(s *appspec.Spec, n *crdt.Node) bool {
 }
 
 // mayGetCopy reports whether a node could become a new standby now.
-func (p *planner) mayGetCopy(s *appspec.Spec, n *crdt.Node) bool {
+func (p *copyPlanner) mayGetCopy(s *appspec.Spec, n *crdt.Node) bool {
 	need := crdt.Resources{Disk: place.Need(*s).Disk}
 	takesCopies := keepsCopies(n) && p.World.isAvailable(n) && !n.Full && !nodelabel.Unwritable(n.Labels)
 	return takesCopies && p.usedBy(n.Key).Disk+need.Disk <= n.Total.Disk && p.World.limitReason(n, s, need) == ""
 }
 
-func (p *planner) isLongAway(k stmt.Key) bool {
+func (p *copyPlanner) isLongAway(k stmt.Key) bool {
 	since, dead := p.World.Dead[k]
 	return dead && p.isDue(since+ReplaceAfter)
 }
 
 // isStalled reports whether a standby has received nothing for ReplaceAfter, for example because its
 // disk is full.
-func (p *planner) isStalled(r *slotRole, k stmt.Key) bool {
-	state := peerIn(r.status.Peers, k).State
-	return (state == crdt.CopyBehind || state == crdt.CopyLost) && !p.World.isDead(k) && p.hasLasted(CopyTimer{r.Slot, timerStalled, k}, ReplaceAfter)
+func (p *copyPlanner) isStalled(k stmt.Key) bool {
+	state := peerIn(p.status.Peers, k).State
+	return (state == crdt.CopyBehind || state == crdt.CopyLost) && !p.World.isDead(k) && p.hasLasted(CopyTimer{p.Slot, timerStalled, k}, ReplaceAfter)
 }
 
 // bestNewMember returns the node that may run s and passes able, and best complements this node and
 // chosen: first one in this node's region, then one in the least used failure domain, then by rank.
-func (p *planner) bestNewMember(s *appspec.Spec, chosen []stmt.Key, able func(*crdt.Node) bool) (best stmt.Key, found bool) {
+func (p *copyPlanner) bestNewMember(s *appspec.Spec, chosen []stmt.Key, able func(*crdt.Node) bool) (best stmt.Key, found bool) {
 	domains, region := map[place.Domain]int{}, ""
 	if p.self != nil {
 		region = believedCandidate(s, p.self).Region
@@ -161,17 +161,17 @@ func (p *planner) bestNewMember(s *appspec.Spec, chosen []stmt.Key, able func(*c
 
 // chooseVoters returns this node and an even number of others: the standbys first, then present voters,
 // then any node that the owner permits. A voter needs no capacity.
-func (p *planner) chooseVoters(r *slotRole, standbys []stmt.Key) []stmt.Key {
+func (p *copyPlanner) chooseVoters(standbys []stmt.Key) []stmt.Key {
 	n := 3
 	switch {
 	case len(standbys) == 0:
 		n = 1
-	case r.spec.WantedCopies() == appspec.MaxCopies:
+	case p.spec.WantedCopies() == appspec.MaxCopies:
 		n = appspec.MaxCopies
 	}
-	voters, present := []stmt.Key{p.Self}, r.presentMembers(p.Self, crdt.WantedVoter, r.status.Voters)
+	voters, present := []stmt.Key{p.Self}, p.presentMembers(crdt.WantedVoter, p.status.Voters)
 	add := func(node *crdt.Node) {
-		if len(voters) == n || !keepsCopies(node) || slices.Contains(voters, node.Key) || !p.World.isNamed(r.spec, node) {
+		if len(voters) == n || !keepsCopies(node) || slices.Contains(voters, node.Key) || !p.World.isNamed(p.spec, node) {
 			return
 		}
 		if slices.Contains(present, node.Key) && !p.isLongAway(node.Key) || !p.World.isDead(node.Key) && !node.Full && !nodelabel.Unwritable(node.Labels) {
@@ -182,7 +182,7 @@ func (p *planner) chooseVoters(r *slotRole, standbys []stmt.Key) []stmt.Key {
 		add(p.World.nodeRecord(k))
 	}
 	if len(voters) < n {
-		for i := range p.World.rankedNodes(r.spec, p.World.isAvailable) {
+		for i := range p.World.rankedNodes(p.spec, p.World.isAvailable) {
 			add(&p.World.Nodes[i])
 			if len(voters) == n {
 				break

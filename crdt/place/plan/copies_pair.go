@@ -39,31 +39,31 @@ func isKnownToLackData(c crdt.Claim) bool {
 }
 
 // ownOrder returns an order for this node that is some eras ahead.
-func (p *planner) ownOrder(r *slotRole, eras uint16) appspec.Takeover {
-	era := max(copyrules.Epoch(r.data.epoch).Era(), r.spec.Takeovers[r.Slot.Slot].Era)
-	return appspec.Takeover{Node: p.Self, Era: era + eras, After: r.data.epoch}
+func (p *copyPlanner) ownOrder(eras uint16) appspec.Takeover {
+	era := max(copyrules.Epoch(p.data.epoch).Era(), p.spec.Takeovers[p.Slot.Slot].Era)
+	return appspec.Takeover{Node: p.Self, Era: era + eras, After: p.data.epoch}
 }
 
 // orderOfStandby returns the order for a takeover that is due.
-func (p *planner) orderOfStandby(r *slotRole) appspec.Takeover {
-	holder, hasClaim := r.data.holderClaim()
-	if order := p.orderFor(r); order.Era != 0 || !r.want.Hold || !hasClaim || holder.Node == p.Self {
+func (p *copyPlanner) orderOfStandby() appspec.Takeover {
+	holder, hasClaim := p.data.holderClaim()
+	if order := p.orderFor(); order.Era != 0 || !p.want.Hold || !hasClaim || holder.Node == p.Self {
 		return order
 	}
-	if needsNoOrder(r.spec, r.data) && p.World.isDead(holder.Node) {
-		return p.ownOrder(r, 1)
+	if needsNoOrder(p.spec, p.data) && p.World.isDead(holder.Node) {
+		return p.ownOrder(1)
 	}
 	return appspec.Takeover{}
 }
 
 // orderOfHolder returns the order with which the holder of c keeps its slot.
-func (p *planner) orderOfHolder(r *slotRole, c crdt.Claim) appspec.Takeover {
-	order := p.orderFor(r)
-	if !isPairWithoutVolumes(r.spec, r.data) {
+func (p *copyPlanner) orderOfHolder(c crdt.Claim) appspec.Takeover {
+	order := p.orderFor()
+	if !isPairWithoutVolumes(p.spec, p.data) {
 		return order
 	}
 	// A new era ends this timer, and so the order.
-	lacked := CopyTimer{Slot: r.Slot, Kind: timerLackedData + strconv.Itoa(int(copyrules.Epoch(r.data.epoch).Era()))}
+	lacked := CopyTimer{Slot: p.Slot, Kind: timerLackedData + strconv.Itoa(int(copyrules.Epoch(p.data.epoch).Era()))}
 	_, hasLacked := p.Timers.Copies[lacked]
 	switch phase := p.VMs[appspec.VMID(c.Instance, c.Slot)].Phase; {
 	case isKnownToLackData(c):
@@ -71,10 +71,10 @@ func (p *planner) orderOfHolder(r *slotRole, c crdt.Claim) appspec.Takeover {
 	case !hasLacked:
 	case phase == VMFailed, phase == VMLaunching: // after a crash, any disk counts as data until its guest has looked
 		p.copyTimer(lacked)
-	case slices.ContainsFunc(r.data.parts, func(o crdt.Claim) bool { return o.Node != p.Self && p.World.isDead(o.Node) }):
+	case slices.ContainsFunc(p.data.parts, func(o crdt.Claim) bool { return o.Node != p.Self && p.World.isDead(o.Node) }):
 		p.copyTimer(lacked)
-		return cmp.Or(order, p.ownOrder(r, 2))
-	case !p.hasLasted(CopyTimer{Slot: r.Slot, Kind: timerHasData}, newsTime):
+		return cmp.Or(order, p.ownOrder(2))
+	case !p.hasLasted(CopyTimer{Slot: p.Slot, Kind: timerHasData}, newsTime):
 		p.copyTimer(lacked)
 	}
 	return order

@@ -15,53 +15,53 @@ import (
 
 // planStandby plans a copied slot that this node does not hold, and reports whether it tries a
 // takeover. kept is true if it keeps or wants another slot of the instance.
-func (p *planner) planStandby(r *slotRole, kept bool) bool {
-	s := r.spec
-	if r.status.Origin != r.data.origin {
+func (p *copyPlanner) planStandby(kept bool) bool {
+	s := p.spec
+	if p.status.Origin != p.data.origin {
 		return false
 	}
-	r.part.Trial = r.lastTrial(p.Self)
-	holder, live := p.World.liveHolder(r.data)
-	mayHold := !kept && p.acceptsOwner(s) && unsupportedReason(s) == "" && p.excessOf(s, r.Slot.Slot).why == "" && p.World.minorityReason(s) == "" &&
-		p.World.parkingRefusal(s, r.data, p.Self) == ""
-	mayRun := mayHold && p.World.takeoverRefusal(s, r.data, p.Self, p.usageWithout(r.Slot)) == ""
+	p.part.Trial = p.lastTrial()
+	holder, live := p.World.liveHolder(p.data)
+	mayHold := !kept && p.acceptsOwner(s) && unsupportedReason(s) == "" && p.excessOf(s, p.Slot.Slot).why == "" && p.World.minorityReason(s) == "" &&
+		p.World.parkingRefusal(s, p.data, p.Self) == ""
+	mayRun := mayHold && p.World.takeoverRefusal(s, p.data, p.Self, p.usageWithout(p.Slot)) == ""
 	switch {
 	case live && targetOf(holder.Copy) == p.Self:
 		p.fetchPack(s.Pack, true)
-		r.part.Restarts = holder.Copy.Restarts
+		p.part.Restarts = holder.Copy.Restarts
 		if mayRun && p.Packs[s.Pack].State == Complete && p.Secrets[s.ID] == "" {
-			r.part.Prepared = s.Generation
+			p.part.Prepared = s.Generation
 			if holder.Copy.Handover == crdt.HandoverLive && s.Phase != appspec.PhaseStopped {
-				r.want.MoveFrom = holder.Node
+				p.want.MoveFrom = holder.Node
 			}
 		}
-		r.want.Hold = mayRun && holder.Copy.Handover == crdt.HandoverReleased
+		p.want.Hold = mayRun && holder.Copy.Handover == crdt.HandoverReleased
 	case !live:
-		if r.data.holder == p.Self { // the voters have accepted its takeover
-			r.part.Restarts = r.before.Restarts
+		if p.data.holder == p.Self { // the voters have accepted its takeover
+			p.part.Restarts = p.before.Restarts
 		}
-		r.part.InStepAt = r.status.InStepAt
-		if r.part.InStepAt == 0 { // formd has restarted
-			r.part.InStepAt = r.before.InStepAt
+		p.part.InStepAt = p.status.InStepAt
+		if p.part.InStepAt == 0 { // formd has restarted
+			p.part.InStepAt = p.before.InStepAt
 		}
-		turns, canRun := p.World.successors(s, r.data, p.usedBy)
-		r.want.Hold = p.isTakeoverDue(r, turns, mayRun || mayHold && (!canRun || r.data.holder == p.Self || p.orderFor(r).Era != 0))
-		r.want.Override = p.orderOfStandby(r)
+		turns, canRun := p.World.successors(s, p.data, p.usedBy)
+		p.want.Hold = p.isTakeoverDue(turns, mayRun || mayHold && (!canRun || p.data.holder == p.Self || p.orderFor().Era != 0))
+		p.want.Override = p.orderOfStandby()
 	}
-	if r.want.Hold {
-		p.reserveRoom(r)
+	if p.want.Hold {
+		p.reserveRoom()
 	}
-	_, hasVM := p.VMs[appspec.VMID(s.ID, r.Slot.Slot)]
-	arrives := !r.want.MoveFrom.IsZero() || hasVM && r.status.Holds && r.status.Holder != p.Self
+	_, hasVM := p.VMs[appspec.VMID(s.ID, p.Slot.Slot)]
+	arrives := !p.want.MoveFrom.IsZero() || hasVM && p.status.Holds && p.status.Holder != p.Self
 	if arrives {
-		p.planArrival(r)
+		p.planArrival()
 	}
-	return r.want.Hold || arrives
+	return p.want.Hold || arrives
 }
 
 // orderFor returns the owner's order that this node takes the slot over, while it is still needed.
-func (p *planner) orderFor(r *slotRole) appspec.Takeover {
-	if order := r.spec.Takeovers[r.Slot.Slot]; order.Node == p.Self && r.data.epoch <= order.After {
+func (p *copyPlanner) orderFor() appspec.Takeover {
+	if order := p.spec.Takeovers[p.Slot.Slot]; order.Node == p.Self && p.data.epoch <= order.After {
 		return order
 	}
 	return appspec.Takeover{}
@@ -69,17 +69,17 @@ func (p *planner) orderFor(r *slotRole) appspec.Takeover {
 
 // isTakeoverDue reports whether this node should try to take over a slot whose holder is absent. The
 // timers run even unless mayTry.
-func (p *planner) isTakeoverDue(r *slotRole, turns []stmt.Key, mayTry bool) bool {
-	s, candidate := r.spec, CopyTimer{Slot: r.Slot, Kind: timerCandidate}
-	start, delay, _ := p.takeoverSchedule(s, r.claims, r.Slot.Slot)
-	if p.World.nodeRecord(r.data.holder) != nil {
+func (p *copyPlanner) isTakeoverDue(turns []stmt.Key, mayTry bool) bool {
+	s, candidate := p.spec, CopyTimer{Slot: p.Slot, Kind: timerCandidate}
+	start, delay, _ := p.takeoverSchedule(s, p.claims, p.Slot.Slot)
+	if p.World.nodeRecord(p.data.holder) != nil {
 		delay = p.TakeoverDelay // a node that has just won may not have claimed the slot yet
 	}
 	_, tries := p.Timers.Copies[candidate]
 	switch {
 	case !mayTry:
 		return false
-	case tries || p.orderFor(r).Era != 0 || r.data.holder == p.Self && r.status.Whole:
+	case tries || p.orderFor().Era != 0 || p.data.holder == p.Self && p.status.Whole:
 	default:
 		turn := slices.Index(turns, p.Self)
 		if turn < 0 || !p.isDue(max(start+delay+time.Duration(turn)*p.TakeoverDelay, p.repairDue(true, s.Pack))) {

@@ -167,10 +167,10 @@ func (w *World) rehearseNewCopy(s *appspec.Spec, slot int) CopyForecast {
 	}
 	for _, now := range []time.Duration{diedAt, diedAt + ReplaceAfter} {
 		p := newPlanner(w.inputOf(d.holder, now))
-		role := p.roleIn(s, slot)
-		p.chooseMembers(role, stmt.Key{})
-		if at := slices.IndexFunc(role.want.Standbys, func(k stmt.Key) bool { return !d.partOf(k).HasCopy && !w.isDead(k) }); at >= 0 {
-			out.To, out.AtOnce = role.want.Standbys[at], now == diedAt
+		cp := p.copyPlannerFor(s, slot)
+		cp.chooseMembers(stmt.Key{})
+		if at := slices.IndexFunc(cp.want.Standbys, func(k stmt.Key) bool { return !d.partOf(k).HasCopy && !w.isDead(k) }); at >= 0 {
+			out.To, out.AtOnce = cp.want.Standbys[at], now == diedAt
 			part := &crdt.Copy{Origin: d.origin, Epoch: d.epoch, Holder: d.holder, HasCopy: true}
 			w.publish(crdt.Claim{Node: out.To, Instance: s.ID, Owner: s.Owner, Slot: slot, CopyOnly: true, Copy: part})
 			w.recount()

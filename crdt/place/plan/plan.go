@@ -336,8 +336,8 @@ func (p *planner) planInstance(s *appspec.Spec) {
 	s = activeSpec(s)
 	claims := p.World.Claims[s.ID]
 	own := lists.Filter(claims, func(c crdt.Claim) bool { return c.Node == p.Self })
-	busy, firstClaim, roles := len(own) > 0, len(p.out.Claims), p.rolesIn(s, own)
-	own, kept := p.planCopiedSlots(roles, own)
+	busy, firstClaim, copied := len(own) > 0, len(p.out.Claims), p.copyPlannersFor(s, own)
+	own, kept := p.planCopiedSlots(copied, own)
 	runs := kept && len(p.out.Claims) > firstClaim
 	for _, c := range own {
 		if p.planOwnClaim(s, claims, c, kept) {
@@ -355,7 +355,7 @@ func (p *planner) planInstance(s *appspec.Spec) {
 	default:
 		p.trackVacancies(s, claims)
 	}
-	p.finishCopies(s, roles, firstClaim)
+	p.finishCopies(s, copied, firstClaim)
 	p.reportRestores(s, p.out.Claims[firstClaim:])
 	p.reportHandedOver(s, p.out.Claims[firstClaim:])
 	p.reportDisks(s, p.out.Claims[firstClaim:])

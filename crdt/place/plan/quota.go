@@ -210,7 +210,7 @@ func smallerFallback(s *appspec.Spec) *appspec.Spec {
 
 // quotaMoveRefusal explains why the holder cannot pass on a replica whose release the quota refuses, and that it could
 // not undo. The next holder would run that release. It is empty for all other replicas.
-func (p *planner) quotaMoveRefusal(s *appspec.Spec, c crdt.Claim) string {
+func (p *copyPlanner) quotaMoveRefusal(s *appspec.Spec, c crdt.Claim) string {
 	why := p.excessOf(s, c.Slot).why
 	if why == "" && c.WhyUndone(s) == "" && p.Packs[s.Pack].State == Complete {
 		_, why = p.judgeKeptDisks(s, c)

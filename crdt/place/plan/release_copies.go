@@ -22,7 +22,7 @@ func previousDisk(s *appspec.Spec) string {
 }
 
 // noteDiskInUse sets Release.HasPrevious in the holder's planned claim. wanted are its planned VMs.
-func (p *planner) noteDiskInUse(s *appspec.Spec, c *crdt.Claim, wanted []VM) {
+func (p *copyPlanner) noteDiskInUse(s *appspec.Spec, c *crdt.Claim, wanted []VM) {
 	disk, r := previousDisk(s), &c.Release
 	vm := p.VMs[appspec.VMID(c.Instance, c.Slot)]
 	isInUse := r.HasPrevious || vm.Incarnation == disk && (r.Undone == "" || vm.StartedAt != 0)
@@ -31,26 +31,26 @@ func (p *planner) noteDiskInUse(s *appspec.Spec, c *crdt.Claim, wanted []VM) {
 
 // awaitsTrial reports whether a move of the holder's replica would leave behind a disk that its trial
 // may need. The trial of a stopped replica has no end, and neither has the return to a VM that fails.
-func (p *planner) awaitsTrial(s *appspec.Spec, c crdt.Claim) bool {
+func (p *copyPlanner) awaitsTrial(s *appspec.Spec, c crdt.Claim) bool {
 	cannotReturn := c.WhyUndone(s) != "" && p.VMs[appspec.VMID(c.Instance, c.Slot)].Phase == VMFailed
 	return previousDisk(s) != "" && c.IsOnTrial(s) && !c.Release.HasPrevious && s.Phase != appspec.PhaseStopped && !cannotReturn
 }
 
 // lastTrial returns the crdt.Copy.Trial of a standby.
-func (r *slotRole) lastTrial(self stmt.Key) crdt.ReleaseState {
-	was := r.before.Trial
-	if last := r.lastHolder(self); last != nil {
+func (p *copyPlanner) lastTrial() crdt.ReleaseState {
+	was := p.before.Trial
+	if last := p.lastHolder(); last != nil {
 		was = last.Release
 	}
-	if !r.status.HasCopy || !r.spec.HasFallback() || max(was.Trial, was.Stranded) != r.spec.Fallback.From {
+	if !p.status.HasCopy || !p.spec.HasFallback() || max(was.Trial, was.Stranded) != p.spec.Fallback.From {
 		return crdt.ReleaseState{}
 	}
 	return crdt.ReleaseState{Trial: was.Trial, Undone: was.Undone, Conflict: was.Conflict, HasPrevious: was.HasPrevious, Stranded: was.Stranded, DiskOn: was.DiskOn}
 }
 
 // lastHolder returns the claim of the last other holder, or nil if it is gone. A dead node may still have an earlier one.
-func (r *slotRole) lastHolder(self stmt.Key) *crdt.Claim {
-	if last := lastOtherClaim(r.claims, crdt.Claim{Node: self, Slot: r.Slot.Slot}); last != nil && last.Generation >= r.before.Generation {
+func (p *copyPlanner) lastHolder() *crdt.Claim {
+	if last := lastOtherClaim(p.claims, crdt.Claim{Node: p.Self, Slot: p.Slot.Slot}); last != nil && last.Generation >= p.before.Generation {
 		return last
 	}
 	return nil
@@ -58,9 +58,9 @@ func (r *slotRole) lastHolder(self stmt.Key) *crdt.Claim {
 
 // inheritRelease returns the release's state in the first claim c of a copied replica's new holder.
 // holder is the former one, which may have given up its claim.
-func inheritRelease(role *slotRole, c crdt.Claim, holder stmt.Key) (r crdt.ReleaseState) {
-	s, claims := role.spec, role.claims
-	if was := role.lastTrial(c.Node); role.lastHolder(c.Node) == nil && was != (crdt.ReleaseState{}) {
+func (p *copyPlanner) inheritRelease(c crdt.Claim, holder stmt.Key) (r crdt.ReleaseState) {
+	s, claims := p.spec, p.claims
+	if was := p.lastTrial(); p.lastHolder() == nil && was != (crdt.ReleaseState{}) {
 		claims = []crdt.Claim{{Node: holder, Slot: c.Slot, SpecGeneration: s.Generation, Release: was}}
 	}
 	last := lastOtherClaim(claims, c)

@@ -20,7 +20,7 @@ func withBorrowed(s *appspec.Spec, r crdt.Resources) crdt.Resources {
 
 // couldLendAll reports whether a node has room for all that a replica may borrow. A replica that left for a
 // smaller node would only take the shortage along.
-func (p *planner) couldLendAll(s *appspec.Spec, k stmt.Key) bool {
+func (p *copyPlanner) couldLendAll(s *appspec.Spec, k stmt.Key) bool {
 	n := p.World.nodeRecord(k)
 	return n != nil && p.usedBy(k).Memory+place.Need(*s).Memory <= n.Total.Memory
 }
