@@ -60,6 +60,16 @@ type Resources struct {
 	Disk   uint64 // bytes
 }
 
+// Plus returns the sum of r and o.
+func (r Resources) Plus(o Resources) Resources {
+	return Resources{CPUs: r.CPUs + o.CPUs, Memory: r.Memory + o.Memory, Disk: r.Disk + o.Disk}
+}
+
+// Max returns the larger of r and o in each resource.
+func (r Resources) Max(o Resources) Resources {
+	return Resources{CPUs: max(r.CPUs, o.CPUs), Memory: max(r.Memory, o.Memory), Disk: max(r.Disk, o.Disk)}
+}
+
 // RunInfo is the part of a node record that describes the run that wrote it. A run is one boot
 // of a host.
 type RunInfo struct {

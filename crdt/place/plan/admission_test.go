@@ -82,12 +82,12 @@ func drawInstance(t *rapid.T, c *cluster) string {
 func overcommitted(c *cluster, n *simNode) string {
 	var sum crdt.Resources
 	for _, vm := range n.vms {
-		sum = addResources(sum, vm.size)
+		sum = sum.Plus(vm.size)
 	}
 	for s, cl := range n.claims {
 		waits := cl.Phase == crdt.ClaimClaimed || cl.Phase == crdt.ClaimFetching || cl.Phase == crdt.ClaimLaunching
 		if waits && n.vms[appspec.VMID(s.Instance, s.Slot)] == nil {
-			sum = addResources(sum, c.sizes[s.Instance][cl.SpecGeneration])
+			sum = sum.Plus(c.sizes[s.Instance][cl.SpecGeneration])
 		}
 	}
 	has := n.reg.Total

@@ -63,7 +63,7 @@ func (p *planner) tryBeside(s *appspec.Spec, claims []crdt.Claim, c crdt.Claim, 
 		return false
 	case hasVolumes(s) || vm.HasVolumes: // they would share a disk
 		return false
-	case s.HasCopies() != p.isCopied(s, c.Slot) || s.HasCopies() && vm.Incarnation != appspec.Incarnation(s, s.Pack): // see release_copies.go
+	case s.HasCopies() != p.IsCopied(s, c.Slot) || s.HasCopies() && vm.Incarnation != appspec.Incarnation(s, s.Pack): // see release_copies.go
 		return false
 	case s.Restores[c.Slot].ID != "":
 		return false
@@ -88,7 +88,7 @@ func (p *planner) tryBeside(s *appspec.Spec, claims []crdt.Claim, c crdt.Claim, 
 		return false
 	}
 	if before == (crdt.Resources{}) {
-		p.ownUsage = addResources(p.ownUsage, need)
+		p.ownUsage = p.ownUsage.Plus(need)
 	}
 	return true
 }

@@ -10,14 +10,6 @@ import (
 	"github.com/formthefog/formation/internal/idle"
 )
 
-func addResources(a, b crdt.Resources) crdt.Resources {
-	return crdt.Resources{CPUs: a.CPUs + b.CPUs, Memory: a.Memory + b.Memory, Disk: a.Disk + b.Disk}
-}
-
-func maxResources(a, b crdt.Resources) crdt.Resources {
-	return crdt.Resources{CPUs: max(a.CPUs, b.CPUs), Memory: max(a.Memory, b.Memory), Disk: max(a.Disk, b.Disk)}
-}
-
 // keptRoom returns what a node reserves for a replica. One that sleeps needs all of place.Room only when it is placed.
 func keptRoom(s *appspec.Spec) crdt.Resources {
 	r := place.Room(*s)
@@ -90,36 +82,36 @@ func (p *planner) countReservations() {
 			}
 			granted := needsRoom(c) && s.Phase != appspec.PhaseStopped && c.SpecGeneration >= s.Generation
 			if granted || exists && vm.Size == (crdt.Resources{}) {
-				p.reserved[id] = maxResources(p.reserved[id], need)
+				p.reserved[id] = p.reserved[id].Max(need)
 			}
 		}
 	}
 	used := crdt.Resources{Memory: uint64(p.KeyKeepers) * KeyKeeperMemory}
 	p.reservedTotal = used
 	for id, part := range p.reserved { // any order: sums
-		p.reservedTotal = addResources(p.reservedTotal, part)
-		used = addResources(used, maxResources(part, needs[id]))
+		p.reservedTotal = p.reservedTotal.Plus(part)
+		used = used.Plus(part.Max(needs[id]))
 		delete(needs, id)
 	}
 	for _, need := range needs { // any order: a sum
-		used = addResources(used, need)
+		used = used.Plus(need)
 	}
 	p.ownUsage = used
 }
 
-// usedBy returns the resources that a node's claims use. For this node it includes all
+// UsedBy returns the resources that a node's claims use. For this node it includes all
 // reservations.
-func (p *planner) usedBy(k stmt.Key) crdt.Resources {
+func (p *planner) UsedBy(k stmt.Key) crdt.Resources {
 	if k == p.Self {
 		return p.ownUsage
 	}
-	return p.used[k]
+	return p.survey.Usage[k]
 }
 
 // reserve raises the reservation of a VM to at least need.
 func (p *planner) reserve(id string, need crdt.Resources) {
 	part := p.reserved[id]
-	to := maxResources(part, need)
+	to := part.Max(need)
 	p.reservedTotal.CPUs += to.CPUs - part.CPUs
 	p.reservedTotal.Memory += to.Memory - part.Memory
 	p.reservedTotal.Disk += to.Disk - part.Disk
@@ -146,7 +138,7 @@ func (p *planner) tryReserveAs(id string, s *appspec.Spec) string {
 		return reasonNoMemory
 	case need.Disk > part.Disk && p.reservedTotal.Disk-part.Disk+need.Disk > has.Disk:
 		return reasonNoDisk
-	case maxResources(part, need) != part, s.BorrowedMemory() > p.VMs[id].Borrowed:
+	case part.Max(need) != part, s.BorrowedMemory() > p.VMs[id].Borrowed:
 		if why := p.limitReason(p.self, s, need, id); why != "" {
 			return "its node has no room: " + why
 		}
@@ -191,7 +183,7 @@ func (w World) usageByNode() map[stmt.Key]crdt.Resources {
 	}
 	used := map[stmt.Key]crdt.Resources{}
 	for i := range w.Instances {
-		w.eachUse(&w.Instances[i], func(node stmt.Key, r crdt.Resources) { used[node] = addResources(used[node], r) })
+		w.eachUse(&w.Instances[i], func(node stmt.Key, r crdt.Resources) { used[node] = used[node].Plus(r) })
 	}
 	return used
 }

@@ -416,21 +416,10 @@ func (s Slot) Compare(o Slot) int {
 // ownInstances yields the positions of the instances that this node must examine, ascending. The
 // index does not know of parts that the node has yet to publish.
 func (p *planner) ownInstances() func(func(int) bool) {
-	if p.World.index == nil || len(p.memberOf) == 0 {
-		return p.World.relevantInstances(p.Self)
-	}
-	all := slices.Collect(p.World.relevantInstances(p.Self))
-	for id := range p.memberOf { // any order: sorted below
-		if i, known := p.World.index.position[id]; known {
-			all = append(all, i)
-		}
-	}
-	slices.Sort(all)
-	return slices.Values(slices.Compact(all))
+	return p.World.relevantInstances(p.Self, sortedKeys(p.memberOf)...)
 }
 
-// isCopied reports whether any node has a part in a slot's data. No node may claim it as vacant.
-func (p *planner) isCopied(s *appspec.Spec, slot int) bool {
-	d := p.World.copiedSlot(s, slot)
-	return d.exists() && !p.World.isGivenUp(s, d) || p.Copies[Slot{s.ID, slot}].Origin != 0
+// IsCopied is World.isCopied, and also counts a part that this node has yet to publish.
+func (p *planner) IsCopied(s *appspec.Spec, slot int) bool {
+	return p.World.isCopied(s, slot) || p.Copies[Slot{s.ID, slot}].Origin != 0
 }

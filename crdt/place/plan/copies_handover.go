@@ -111,7 +111,7 @@ func (p *copyPlanner) planHandover(c *crdt.Claim) handover {
 func (p *copyPlanner) leaveAtOnce(why cause) handover {
 	h := handover{prohibition: why}
 	p.want.Off = false
-	for _, k := range p.World.takeoverTurns(p.spec, p.data, p.usedBy) {
+	for _, k := range p.World.takeoverTurns(p.spec, p.data, p.UsedBy) {
 		if k != p.Self {
 			p.want.HandTo, h.target, h.step = k, k, p.stoppingStep(k)
 			break
@@ -168,7 +168,7 @@ func (p *copyPlanner) chooseTarget(move appspec.Move, ordered bool, suits func(s
 	if p.before.Handover != 0 { // do not stay down for another try
 		return target, p.World.nodeName(target) + " " + p.targetRefusal(s, p.data, target)
 	}
-	for _, k := range p.World.takeoverTurns(s, p.data, p.usedBy) {
+	for _, k := range p.World.takeoverTurns(s, p.data, p.UsedBy) {
 		if able(k) {
 			return k, ""
 		}
@@ -182,7 +182,7 @@ func (p *copyPlanner) chooseTarget(move appspec.Move, ordered bool, suits func(s
 // targetRefusal explains why a replica cannot move to a node. The text follows the node's name, and is
 // empty if the replica can. d is zero for a replica without copies.
 func (p *planner) targetRefusal(s *appspec.Spec, d copiedSlot, k stmt.Key) string {
-	if why := p.World.takeoverRefusal(s, d, k, p.usedBy(k)); why != "" {
+	if why := p.World.takeoverRefusal(s, d, k, p.UsedBy(k)); why != "" {
 		return why
 	}
 	switch n := p.World.nodeRecord(k); {

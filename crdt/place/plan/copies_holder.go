@@ -19,7 +19,7 @@ import (
 // tells whether it keeps this one.
 func (p *copyPlanner) planHolder(kept bool) bool {
 	s, c := p.spec, p.claim
-	over := p.excessOf(s, p.Slot.Slot)
+	over := p.survey.excessOf(s, p.Slot.Slot)
 	switch {
 	case unsupportedReason(s) != "" && p.hasClaim:
 		p.releaseClaim(c, codes.Unsupported, unsupportedReason(s))
@@ -64,7 +64,7 @@ func (p *copyPlanner) reserveRoom() {
 	if p.status.HasCopy {
 		need.Disk = 0
 	}
-	p.ownUsage = addResources(p.ownUsage, need)
+	p.ownUsage = p.ownUsage.Plus(need)
 }
 
 // planHolderVM plans the holder's VM, and adds its claim. The holder never drops its claim for lack of
@@ -73,7 +73,7 @@ func (p *copyPlanner) planHolderVM(c crdt.Claim, h handover, kept bool) bool {
 	s, id := p.spec, appspec.VMID(c.Instance, c.Slot)
 	vm, exists := p.VMs[id]
 	first, firstVM, refusal := len(p.out.Claims), len(p.out.VMs), place.OutOfBounds(*s)
-	if over := p.excessOf(s, c.Slot); over.change {
+	if over := p.survey.excessOf(s, c.Slot); over.change {
 		refusal = over.why
 		if smallerFallback(s) != nil {
 			p.markUndone(s, &c, refusal)

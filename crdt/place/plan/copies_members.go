@@ -24,7 +24,7 @@ func (p *copyPlanner) chooseMembers(target stmt.Key) {
 		p.want.Voters = []stmt.Key{p.Self}
 		return
 	}
-	standbys := p.chooseStandbys(p.allowedStandbys(p.spec, p.Slot.Slot), target)
+	standbys := p.chooseStandbys(p.survey.allowedStandbys(p.spec, p.Slot.Slot), target)
 	p.want.Standbys, p.want.Voters = standbys, p.chooseVoters(standbys)
 	if !target.IsZero() && !slices.Contains(standbys, target) {
 		p.want.Standbys = append(standbys[:min(len(standbys), appspec.MaxCopies-2)], target)
@@ -97,7 +97,7 @@ func keepsCopies(n *crdt.Node) bool {
 // isExcluded reports whether s may not run on n, however large n were.
 func (w World) isExcluded(s *appspec.Spec, n *crdt.Node) bool {
 	large := *n
-	large.Total = maxResources(large.Total, place.Need(*s))
+	large.Total = large.Total.Max(place.Need(*s))
 	return w.ineligibleReason(&large, s) != ""
 }
 
@@ -115,7 +115,7 @@ func (w World) isDataExcluded(s *appspec.Spec, n *crdt.Node) bool {
 func (p *copyPlanner) mayGetCopy(s *appspec.Spec, n *crdt.Node) bool {
 	need := crdt.Resources{Disk: place.Need(*s).Disk}
 	takesCopies := keepsCopies(n) && p.World.isAvailable(n) && !n.Full && !nodelabel.Unwritable(n.Labels)
-	return takesCopies && p.usedBy(n.Key).Disk+need.Disk <= n.Total.Disk && p.World.limitReason(n, s, need) == ""
+	return takesCopies && p.UsedBy(n.Key).Disk+need.Disk <= n.Total.Disk && p.World.limitReason(n, s, need) == ""
 }
 
 func (p *copyPlanner) isLongAway(k stmt.Key) bool {

@@ -120,7 +120,7 @@ func (w World) CopiesOf(s *appspec.Spec, slot int, now int64) (r ReplicaCopies, 
 	lacksPack := live && w.hasPackAlone(d.holder, s.Pack)
 	w.reportStandbys(&r, d, used, lacksPack, now)
 	if len(r.Standbys) < min(r.Wanted, w.countHosts()-1) {
-		allowed, counts := w.standbyQuota(s.Owner)[Slot{s.ID, slot}]
+		allowed, counts := w.standbyQuota(s.Owner)[slotID{s.ID, slot}]
 		r.OverQuota = counts && allowed <= len(r.Standbys)
 	}
 	w.reportWaiting(&r, s, d, turns)

@@ -204,3 +204,9 @@ func (w World) copyMembers(s *appspec.Spec) (out []stmt.Key) {
 	}
 	return out
 }
+
+// isCopied reports whether any node has a part in a slot's data. No node may claim it as vacant.
+func (w World) isCopied(s *appspec.Spec, slot int) bool {
+	d := w.copiedSlot(s, slot)
+	return d.exists() && !w.isGivenUp(s, d)
+}

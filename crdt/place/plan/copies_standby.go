@@ -22,7 +22,7 @@ func (p *copyPlanner) planStandby(kept bool) bool {
 	}
 	p.part.Trial = p.lastTrial()
 	holder, live := p.World.liveHolder(p.data)
-	mayHold := !kept && p.acceptsOwner(s) && unsupportedReason(s) == "" && p.excessOf(s, p.Slot.Slot).why == "" && p.World.minorityReason(s) == "" &&
+	mayHold := !kept && p.acceptsOwner(s) && unsupportedReason(s) == "" && p.survey.excessOf(s, p.Slot.Slot).why == "" && p.World.minorityReason(s) == "" &&
 		p.World.parkingRefusal(s, p.data, p.Self) == ""
 	mayRun := mayHold && p.World.takeoverRefusal(s, p.data, p.Self, p.usageWithout(p.Slot)) == ""
 	switch {
@@ -44,7 +44,7 @@ func (p *copyPlanner) planStandby(kept bool) bool {
 		if p.part.InStepAt == 0 { // formd has restarted
 			p.part.InStepAt = p.before.InStepAt
 		}
-		turns, canRun := p.World.successors(s, p.data, p.usedBy)
+		turns, canRun := p.World.successors(s, p.data, p.UsedBy)
 		p.want.Hold = p.isTakeoverDue(turns, mayRun || mayHold && (!canRun || p.data.holder == p.Self || p.orderFor().Era != 0))
 		p.want.Override = p.orderOfStandby()
 	}
@@ -174,7 +174,7 @@ func (p *planner) checkNewCopy(s *appspec.Spec, slot int, from stmt.Key) error {
 		}
 	}
 	isClaimed := slices.ContainsFunc(p.World.Claims[s.ID], func(c crdt.Claim) bool { return c.Node == from && c.Slot == slot })
-	allowed := p.allowedStandbys(s, slot)
+	allowed := p.survey.allowedStandbys(s, slot)
 	switch {
 	case !s.HasCopies():
 		return errors.New("the instance has no copies")

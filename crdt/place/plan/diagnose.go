@@ -71,7 +71,7 @@ func (w World) Overruns() []Overrun {
 		o := Overrun{Owner: k, Over: len(over)}
 		for _, sh := range w.quotaShares(k) {
 			o.All++
-			e := over[Slot{sh.spec.ID, sh.slot}]
+			e := over[slotID{sh.spec.ID, sh.slot}]
 			if o.Why == "" {
 				o.Why = e.why
 			}
@@ -90,7 +90,7 @@ type ReplicaCounts struct {
 
 // CountReplicas counts the replicas of all instances that are not stopped.
 func (w World) CountReplicas() (out ReplicaCounts) {
-	p := planner{World: w} // for its quotas
+	survey := Survey{World: w} // for its quotas
 	for i := range w.Instances {
 		s := activeSpec(&w.Instances[i])
 		if s.Phase == appspec.PhaseStopped {
@@ -101,7 +101,7 @@ func (w World) CountReplicas() (out ReplicaCounts) {
 		for slot := range s.Replicas {
 			if c, ok := w.displayedClaim(s, claims, slot); ok && c.Ready {
 				out.Ready++
-			} else if over := p.excessOf(s, slot); over.why != "" && !over.change {
+			} else if over := survey.excessOf(s, slot); over.why != "" && !over.change {
 				out.OverQuota++
 			}
 		}

@@ -29,45 +29,54 @@ type sharedDigests struct {
 	owner map[stmt.Key]InputDigest // all instances of each owner that has a quota
 }
 
-// Digest returns the digest of in. known is false without an Index or World.Stamped. It is also false
+// Digest returns the digest of in.World for this node; see World.DigestFor. known is also false if the node has copies.
+func (in *Input) Digest() (digest InputDigest, known bool) {
+	if len(in.Copies) > 0 {
+		return digest, false
+	}
+	return in.World.DigestFor(in.Self, sortedKeys(in.VMs), func(vm string) stmt.Key { return in.VMs[vm].Owner }, sortedKeys(in.Timers.Tries))
+}
+
+// DigestFor returns the digest of w for the node self. vms and instances are the sorted IDs of that node's VMs and of
+// the instances that it remembers. known is false without an Index or World.Stamped. It is also false
 // while a node is draining, because that node's replicas wait for each other across instances. And it
 // is false for a node that copies concern, because standbys depend on the free disk of all nodes,
 // and while any node has limits.
-func (in *Input) Digest() (s InputDigest, known bool) {
-	b := in.World.index
-	if b == nil || !in.World.Stamped || b.anyDraining || b.anyCopies || b.anyLimits || len(in.Copies) > 0 {
+func (w *World) DigestFor(self stmt.Key, vms []string, ownerOf func(vm string) stmt.Key, instances []string) (s InputDigest, known bool) {
+	b := w.index
+	if b == nil || !w.Stamped || b.anyDraining || b.anyCopies || b.anyLimits {
 		return s, false
 	}
 	hasParts := func(i int) bool { return len(b.entries[i].parts) > 0 }
-	if slices.ContainsFunc(b.relevant[in.Self], hasParts) || slices.ContainsFunc(b.watched[in.Self], hasParts) {
+	if slices.ContainsFunc(b.relevant[self], hasParts) || slices.ContainsFunc(b.watched[self], hasParts) {
 		return s, false
 	}
 	t := digestBuffer(b.digests.world[:])
-	for _, i := range b.relevant[in.Self] {
-		b.addInstanceDigest(&t, &in.World, i)
+	for _, i := range b.relevant[self] {
+		b.addInstanceDigest(&t, w, i)
 	}
 	t.endList()
-	for _, i := range b.watched[in.Self] {
+	for _, i := range b.watched[self] {
 		t.addBytes(b.entries[i].digest[:])
 	}
 	t.endList()
-	for _, id := range b.strays[in.Self] {
-		for _, c := range in.World.Claims[id] {
-			if c.Node == in.Self {
+	for _, id := range b.strays[self] {
+		for _, c := range w.Claims[id] {
+			if c.Node == self {
 				stray := digestOf(c)
 				t.addBytes(stray[:])
 			}
 		}
 	}
 	t.endList()
-	for _, id := range sortedKeys(in.VMs) {
+	for _, id := range vms {
 		instance, _, _ := strings.Cut(id, "-")
 		_, lives := b.position[instance]
 		t.addString(id)
-		t.addFlags(lives, in.World.VMDeleted(id, in.VMs[id].Owner))
+		t.addFlags(lives, w.VMDeleted(id, ownerOf(id)))
 	}
 	t.endList()
-	for _, id := range sortedKeys(in.Timers.Tries) {
+	for _, id := range instances {
 		_, lives := b.position[id]
 		t.addString(id)
 		t.addFlags(lives)

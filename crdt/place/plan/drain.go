@@ -12,18 +12,14 @@ import (
 // emptied one replica at a time: each is ready elsewhere before the next one starts. A slot that no
 // node can take, or whose new replica is unhealthy, does not block the others.
 func (p *planner) nextHandovers() map[stmt.Key]Slot {
-	if p.World.index != nil && !p.World.index.anyDraining {
+	draining := p.World.drainingNodes()
+	if len(draining) == 0 {
 		return nil
 	}
 	served := map[stmt.Key][]crdt.Claim{}
 	specs := map[string]*appspec.Spec{}
-	for i := range p.World.Nodes {
-		if n := &p.World.Nodes[i]; n.Draining && !p.World.isDead(n.Key) {
-			served[n.Key] = nil
-		}
-	}
-	if len(served) == 0 {
-		return nil
+	for _, node := range draining {
+		served[node] = nil
 	}
 	for i := range p.World.Instances {
 		s := activeSpec(&p.World.Instances[i])
@@ -54,7 +50,7 @@ func (p *planner) canHandOver(s *appspec.Spec, slot int) bool {
 	if h := p.World.slotHolders(s, claims, slot); len(h) > 0 {
 		return !h[0].Ready && h[0].Phase != crdt.ClaimUnhealthy
 	}
-	return slices.ContainsFunc(p.findVacancies(s, claims), func(v vacancy) bool { return v.slot == slot && len(v.turns) > 0 })
+	return slices.ContainsFunc(p.survey.findVacancies(s, claims), func(v vacancy) bool { return v.slot == slot && len(v.turns) > 0 })
 }
 
 // awaitsEarlierHandover reports whether a vacant slot is served by a draining node that must hand

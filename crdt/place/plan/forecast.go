@@ -227,8 +227,8 @@ func (d displacement) conclude(after World, dead stmt.Key) ReplicaForecast {
 			out.Obstacle = OnlyCopy
 		}
 	case s.Phase != appspec.PhaseStopped:
-		p := planner{World: after}
-		out.Obstacle, out.Why = NoRoom, cmp.Or(p.excessOf(s, d.slot).why, after.shortageReason(s, "no other node").text)
+		survey := Survey{World: after}
+		out.Obstacle, out.Why = NoRoom, cmp.Or(survey.excessOf(s, d.slot).why, after.shortageReason(s, "no other node").text)
 	}
 	if s.Phase == appspec.PhaseStopped {
 		out.Verdict, out.Obstacle, out.Why = StaysOff, "", ""

@@ -29,16 +29,14 @@ func (w *World) rehearseTakeovers(all []displacement) {
 		}
 		var won []crdt.Claim
 		for _, k := range nodes { // they all plan before any of them sees the others' claims
-			in := w.inputOf(k, diedAt+time.Duration(due)*DefaultTakeoverDelay)
-			in.Timers = Timers{Empty: vacant, Failed: vacant, Repairs: repairs[k]}
-			p := newPlanner(in)
+			rehearsal := Rehearse(*w, k, diedAt+time.Duration(due)*DefaultTakeoverDelay, Timers{Empty: vacant, Failed: vacant, Repairs: repairs[k]})
 			for _, d := range inTurn[k] {
-				if c, takes := p.rehearseClaim(d); takes && d.pending {
+				if c, takes := rehearsal.TakeOver(d.instance, d.slot); takes && d.pending {
 					d.pending, d.out.Verdict, d.out.To, d.out.WithData = false, Restarts, k, c.Copy != nil
 					won = append(won, c)
 				}
 			}
-			repairs[k] = p.out.Timers.Repairs
+			repairs[k] = rehearsal.Repairs()
 		}
 		for _, c := range won {
 			w.publish(c)
@@ -53,7 +51,7 @@ func (w *World) rehearseTakeovers(all []displacement) {
 // findNodesInTurn returns the first n nodes in turn for each pending replica, sorted, and their replicas.
 func (w World) findNodesInTurn(all []displacement, n int) (nodes []stmt.Key, inTurn map[stmt.Key][]*displacement) {
 	inTurn = map[stmt.Key][]*displacement{}
-	p := planner{World: w, used: w.usageByNode()}
+	survey := Survey{World: w, Usage: w.usageByNode()}
 	for i := range all {
 		d := &all[i]
 		if !d.pending {
@@ -62,9 +60,9 @@ func (w World) findNodesInTurn(all []displacement, n int) (nodes []stmt.Key, inT
 		s := activeSpec(d.instance)
 		var turns []stmt.Key
 		if data := w.copiedSlot(s, d.slot); data.exists() {
-			turns = w.takeoverTurns(s, data, p.usedBy)
+			turns = w.takeoverTurns(s, data, w.Used)
 		}
-		for _, v := range p.findVacancies(s, w.Claims[s.ID]) {
+		for _, v := range survey.findVacancies(s, w.Claims[s.ID]) {
 			if v.slot == d.slot {
 				turns = v.turns
 			}
@@ -77,57 +75,9 @@ func (w World) findNodesInTurn(all []displacement, n int) (nodes []stmt.Key, inT
 	return slices.Compact(nodes), inTurn
 }
 
-// inputOf returns the Input of another node, as far as its statements tell.
-func (w World) inputOf(node stmt.Key, now time.Duration) Input {
-	in := Input{Now: now, Self: node, World: w, Hysteresis: -1, Packs: map[string]PackStatus{}, Copies: map[Slot]CopyStatus{}}
-	for _, pack := range w.nodeRecord(node).Holds {
-		in.Packs[pack] = PackStatus{State: Complete}
-	}
-	for id, parts := range w.Copies { // any order: entries are independent
-		for _, c := range parts {
-			part := c.Copy
-			if c.Node == node {
-				in.Copies[Slot{id, c.Slot}] = CopyStatus{
-					Owner: c.Owner, Origin: part.Origin, Epoch: part.Epoch, Holder: part.Holder, Holds: part.Holds, HasCopy: part.HasCopy,
-					Whole: part.Whole, Listed: part.Listed, Peers: part.Peers,
-					Standbys: peersWith(part.Peers, crdt.ListedStandby), Voters: peersWith(part.Peers, crdt.ListedVoter),
-				}
-			}
-		}
-	}
-	return in
-}
-
-// rehearseClaim plans the instance of a displaced replica, and returns the claim with which this node takes that
-// replica over. The caller has checked that the voters of a copied slot would agree.
-func (p *planner) rehearseClaim(d *displacement) (crdt.Claim, bool) {
-	p.planInstance(d.instance)
-	s := activeSpec(d.instance)
-	data := p.World.copiedSlot(s, d.slot)
-	if !data.exists() {
-		at := slices.IndexFunc(p.out.Claims, func(c crdt.Claim) bool { return c.Instance == s.ID && c.Slot == d.slot })
-		if at < 0 || p.out.Claims[at].Phase == crdt.ClaimFailed {
-			return crdt.Claim{}, false
-		}
-		return p.out.Claims[at], true
-	}
-	return p.claimAsHolder(s, data), slices.ContainsFunc(p.out.Copies, func(want CopyWant) bool { return want.Slot == d.key() && want.Hold })
-}
-
-// claimAsHolder returns this node's claim after its takeover of a copied slot. The former holder stays a voter, and
-// is expected back as a standby.
-func (p *planner) claimAsHolder(s *appspec.Spec, d copiedSlot) crdt.Claim {
-	c, part := p.newClaim(s, p.World.Claims[s.ID], d.slot), *d.partOf(p.Self)
-	part.Epoch, part.Holder, part.Holds = d.epoch+1, p.Self, true
-	part.Peers = slices.DeleteFunc(slices.Clone(d.peers()), func(o crdt.CopyPeer) bool { return o.Node == p.Self || o.Node == d.holder })
-	part.Peers = append(part.Peers, crdt.CopyPeer{Node: d.holder, State: crdt.CopyLost, Roles: crdt.WantedStandby | crdt.WantedVoter | crdt.ListedVoter})
-	c.Copy = &part
-	return c
-}
-
 // rehearseOrder lets a node take a slot over on the owner's order, which makes it the only voter.
 func (w *World) rehearseOrder(s *appspec.Spec, slot int, to stmt.Key) {
-	c := newPlanner(w.inputOf(to, diedAt)).claimAsHolder(s, w.copiedSlot(s, slot))
+	c := Rehearse(*w, to, diedAt, Timers{}).ClaimAsHolder(s, slot)
 	for i := range c.Copy.Peers {
 		c.Copy.Peers[i].Roles &^= crdt.WantedVoter | crdt.ListedVoter
 	}
@@ -166,11 +116,9 @@ func (w *World) rehearseNewCopy(s *appspec.Spec, slot int) CopyForecast {
 		return out
 	}
 	for _, now := range []time.Duration{diedAt, diedAt + ReplaceAfter} {
-		p := newPlanner(w.inputOf(d.holder, now))
-		cp := p.copyPlannerFor(s, slot)
-		cp.chooseMembers(stmt.Key{})
-		if at := slices.IndexFunc(cp.want.Standbys, func(k stmt.Key) bool { return !d.partOf(k).HasCopy && !w.isDead(k) }); at >= 0 {
-			out.To, out.AtOnce = cp.want.Standbys[at], now == diedAt
+		standbys := Rehearse(*w, d.holder, now, Timers{}).Standbys(s, slot)
+		if at := slices.IndexFunc(standbys, func(k stmt.Key) bool { return !d.partOf(k).HasCopy && !w.isDead(k) }); at >= 0 {
+			out.To, out.AtOnce = standbys[at], now == diedAt
 			part := &crdt.Copy{Origin: d.origin, Epoch: d.epoch, Holder: d.holder, HasCopy: true}
 			w.publish(crdt.Claim{Node: out.To, Instance: s.ID, Owner: s.Owner, Slot: slot, CopyOnly: true, Copy: part})
 			w.recount()

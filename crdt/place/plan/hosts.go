@@ -146,9 +146,9 @@ func (w World) StillLeaving(s *appspec.Spec) (out []stmt.Key) {
 		return nil
 	}
 	s = activeSpec(s)
-	p, claims := planner{World: w, used: w.usageByNode()}, w.Claims[s.ID]
+	survey, claims := Survey{World: w, Usage: w.usageByNode()}, w.Claims[s.ID]
 	hasSuccessor := map[int]bool{}
-	for _, v := range p.findVacancies(s, claims) {
+	for _, v := range survey.findVacancies(s, claims) {
 		hasSuccessor[v.slot] = len(v.turns) > 0 && isRunnable(s)
 	}
 	for _, k := range s.Leaving {

@@ -68,7 +68,7 @@ func (w World) WithIndex(before World) World {
 	b.anyLimits = len(w.shares) > 0
 	sameNodes := before.index != nil && nodesRankAlike(before.Nodes, w.Nodes)
 	b.findFullNodes(w, before, sameNodes)
-	p := &planner{World: w, used: b.used}
+	survey := &Survey{World: w, Usage: b.used}
 	same := sameNodes && w.hasSameRankings(before, b)
 	b.entries = make([]indexEntry, len(w.Instances))
 	for i := range w.Instances {
@@ -81,7 +81,7 @@ func (w World) WithIndex(before World) World {
 		} else if !w.mayConcern(s, w.IndexFor) {
 			*c = indexEntry{claims: w.Claims[s.ID], parts: w.Copies[s.ID]}
 		} else {
-			*c = p.computeEntry(i)
+			*c = survey.computeEntry(i)
 		}
 		switch {
 		case !w.Stamped:
@@ -135,10 +135,10 @@ func (w World) mayConcern(s *appspec.Spec, node stmt.Key) bool {
 // computeEntry finds the nodes that must examine instance i. A View allocates a new list of claims
 // whenever it rebuilds an instance, so the same list means the same instance.
 //
-// p has no Self, so it counts each node's usage from claims alone. That is safe: a node that counts
-// its own usage (see countReservations) never finds less, and so never ranks higher.
-func (p *planner) computeEntry(i int) indexEntry {
-	w, all := p.World, &p.World.Instances[i]
+// v has no Own, so it counts each node's usage from claims alone. That is safe: a node that counts
+// its own usage never finds less, and so never ranks higher.
+func (v *Survey) computeEntry(i int) indexEntry {
+	w, all := v.World, &v.World.Instances[i]
 	s, claims := activeSpec(all), w.Claims[all.ID]
 	out := indexEntry{claims: claims, parts: w.Copies[all.ID], isGlobal: countsVoters(all)}
 	for _, c := range claims {
@@ -159,7 +159,7 @@ func (p *planner) computeEntry(i int) indexEntry {
 	if out.isGlobal {
 		return out
 	}
-	if to, _, ok := p.findMove(s, claims); ok {
+	if to, _, ok := v.findMove(s, claims); ok {
 		out.relevantTo = append(out.relevantTo, to)
 	}
 	out.relevantTo = append(out.relevantTo, w.spareNodes(all, claims)...)
@@ -255,12 +255,37 @@ func addPosition(to map[stmt.Key][]int, k stmt.Key, i int) {
 	}
 }
 
-// relevantInstances yields the positions of the instances that k must examine, ascending.
-func (w *World) relevantInstances(k stmt.Key) func(func(int) bool) {
+// relevantInstances yields the positions of the instances that k must examine, ascending. It includes the known
+// instances among the IDs in also.
+func (w *World) relevantInstances(k stmt.Key, also ...string) func(func(int) bool) {
 	if w.index == nil {
 		return upTo(len(w.Instances))
 	}
-	return mergeSorted(w.index.relevant[k], w.index.global)
+	relevant := mergeSorted(w.index.relevant[k], w.index.global)
+	if len(also) == 0 {
+		return relevant
+	}
+	all := slices.Collect(relevant)
+	for _, id := range also {
+		if i, known := w.index.position[id]; known {
+			all = append(all, i)
+		}
+	}
+	slices.Sort(all)
+	return slices.Values(slices.Compact(all))
+}
+
+// drainingNodes returns the live nodes that are draining, sorted.
+func (w *World) drainingNodes() (out []stmt.Key) {
+	if w.index != nil && !w.index.anyDraining {
+		return nil
+	}
+	for i := range w.Nodes {
+		if n := &w.Nodes[i]; n.Draining && !w.isDead(n.Key) {
+			out = append(out, n.Key)
+		}
+	}
+	return out
 }
 
 // watchedInstances yields the positions of the instances whose holders k may have to replace, or

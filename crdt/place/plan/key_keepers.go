@@ -70,7 +70,7 @@ func (p *planner) planKeyDuties() {
 	}
 	for i := range p.World.Instances {
 		s := &p.World.Instances[i]
-		isAllowed := p.World.MayKeepKeys(s, p.Self) && p.acceptsOwner(s) && unsupportedReason(s) == "" && !p.isWhollyOverQuota(s)
+		isAllowed := p.World.MayKeepKeys(s, p.Self) && p.acceptsOwner(s) && unsupportedReason(s) == "" && !p.survey.isWhollyOverQuota(s)
 		if !isAllowed || !slices.Contains(p.World.KeyKeepers(s), p.Self) {
 			continue
 		}

@@ -2,12 +2,10 @@ package plan
 
 import (
 	"fmt"
-	"slices"
 	"time"
 
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/appspec"
-	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/internal/codes"
 )
 
@@ -36,8 +34,8 @@ func (p *planner) tryMove(s *appspec.Spec, claims []crdt.Claim, busy bool) bool 
 	if p.Hysteresis < 0 || busy || !p.acceptsOwner(s) {
 		return false
 	}
-	to, from, ok := p.findMove(s, claims)
-	if !ok || to != p.Self || !p.hasRoom(p.self, s) {
+	to, from, ok := p.survey.findMove(s, claims)
+	if !ok || to != p.Self || !p.HasRoom(p.self, s) {
 		return false
 	}
 	if !p.isDue(p.moveDue(s, from.Slot)) {
@@ -58,67 +56,6 @@ func (p *planner) moveDue(s *appspec.Spec, slot int) time.Duration {
 		due = max(due, p.out.Timers.Moves[n-MoveBudget]+p.Hysteresis)
 	}
 	return due
-}
-
-// findMove returns the move that the ranking asks for: to is the best node without a slot of s, and
-// from is the claim of the worst node with one. There is no move unless the instance is steady, so
-// one replica moves at a time.
-//
-// Moves come to an end: each one improves the instance's list of nodes in the order of package
-// place, and that order does not depend on free capacity.
-func (p *planner) findMove(s *appspec.Spec, claims []crdt.Claim) (to stmt.Key, from crdt.Claim, ok bool) {
-	holds, steady := p.World.steadyHolders(s, claims)
-	if !steady {
-		return to, from, false
-	}
-	able := func(n *crdt.Node) bool {
-		_, has := holds[n.Key]
-		attracts := func(c crdt.Claim) bool {
-			return !p.World.isDead(c.Node) && p.World.mayAttract(s, n, p.World.nodeRecord(c.Node))
-		}
-		return p.World.isAvailable(n) && (has || noRoomReason(n, p.usedBy(n.Key), s) == "" && slices.ContainsFunc(claims, attracts))
-	}
-	ranked := 0
-	for i := range p.World.rankedNodes(s, able) {
-		k := p.World.Nodes[i].Key
-		c, has := holds[k]
-		switch {
-		case has:
-			from = c // the worst is the last
-			delete(holds, k)
-		case ranked < s.Replicas && !ok:
-			to, ok = k, true
-		}
-		if ranked++; len(holds) == 0 || ranked >= s.Replicas && !ok {
-			break
-		}
-	}
-	return to, from, ok && !from.Node.IsZero() && p.World.mayAttract(s, p.World.nodeRecord(to), p.World.nodeRecord(from.Node))
-}
-
-// steadyHolders returns the claims on s by node, and reports whether a replica of s may move. That
-// requires:
-//
-//   - Every slot serves the current spec on one node that may keep it, and there is no other claim.
-//   - The partition contract is "keep". The other contracts forbid two replicas of one slot.
-//   - The instance has several replicas, no volumes and no data on its disks. Otherwise its data exists nowhere else.
-//   - The instance has no copies, and its owner has placed no replica by a move.
-func (w World) steadyHolders(s *appspec.Spec, claims []crdt.Claim) (map[stmt.Key]crdt.Claim, bool) {
-	if s.Replicas < 2 || hasVolumes(s) || s.Partition != "" && s.Partition != "keep" || s.HasCopies() || len(w.Copies[s.ID]) > 0 || len(s.Moves) > 0 {
-		return nil, false
-	}
-	out := make(map[stmt.Key]crdt.Claim, s.Replicas)
-	slots := make(map[int]bool, s.Replicas)
-	for _, c := range claims {
-		switch {
-		case w.isDead(c.Node):
-		case !w.holdsSlot(s, c) || !c.Ready || c.SpecGeneration < s.Generation || c.Slot >= s.Replicas || slots[c.Slot] || hasWrittenData(c):
-			return nil, false
-		default:
-			out[c.Node], slots[c.Slot] = c, true
-		}
-	}
-	return out, len(slots) == s.Replicas && len(out) == s.Replicas
 }
 
 // abandonFailedMove gives a slot back to the node that still serves it, if the replica here has not

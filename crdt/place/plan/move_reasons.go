@@ -51,8 +51,8 @@ func (w World) ExplainDeparture(s *appspec.Spec, c crdt.Claim, name string) stri
 func (w World) ExplainMove(s *appspec.Spec, former, next crdt.Claim, departure string) string {
 	isOrdered := next.Move.ID != "" && next.Move.ID != former.Move.ID && next.Move.Failed == ""
 	before := slices.DeleteFunc(slices.Clone(w.Claims[s.ID]), func(c crdt.Claim) bool { return c.Node == next.Node || c.Node == former.Node })
-	p := planner{World: w} // without usage, because the room on the new node is taken by now
-	p.World.Ranks = &Ranks{}
+	survey := Survey{World: w} // without usage, because the room on the new node is taken by now
+	survey.World.Ranks = &Ranks{}
 	switch {
 	case isOrdered && !w.isDead(former.Node):
 		return "its owner moved it"
@@ -61,7 +61,7 @@ func (w World) ExplainMove(s *appspec.Spec, former, next crdt.Claim, departure s
 	case former.Phase == crdt.ClaimDraining && former.Reason != "" && former.Why().Code != codes.Released:
 		return fmt.Sprintf("%s gave it up: %s", w.nodeName(former.Node), former.Reason)
 	}
-	if _, _, isPreferred := p.findMove(activeSpec(s), append(before, former)); isPreferred {
+	if _, _, isPreferred := survey.findMove(activeSpec(s), append(before, former)); isPreferred {
 		return "the ranking prefers " + w.nodeName(next.Node)
 	}
 	return fmt.Sprintf("%s had given it up, or did not answer %s", w.nodeName(former.Node), w.nodeName(next.Node))

@@ -97,7 +97,7 @@ func (p *planner) claimOrderedMove(s *appspec.Spec, claims []crdt.Claim, busy bo
 	}
 	for slot := range s.Replicas {
 		move, from, ok := p.World.unclaimedMove(s, claims, slot)
-		if !ok || p.isCopied(s, slot) {
+		if !ok || p.IsCopied(s, slot) {
 			continue
 		}
 		if target, _ := p.moveTarget(s, slot, move); target != p.Self {

@@ -34,7 +34,7 @@ func (p *planner) planOwnClaim(s *appspec.Spec, claims []crdt.Claim, c crdt.Clai
 	if why := place.OutOfBounds(*s); why != "" && s.Phase != appspec.PhaseStopped {
 		return p.refuseChange(s, c, why)
 	}
-	if over := p.excessOf(s, c.Slot); over.change {
+	if over := p.survey.excessOf(s, c.Slot); over.change {
 		return p.refuseChange(s, c, over.why)
 	} else if over.why != "" {
 		p.releaseClaim(c, codes.OverQuota, over.why)

@@ -243,15 +243,10 @@ func Plan(in Input) Output {
 func newPlanner(in Input) *planner {
 	in.TakeoverDelay = cmp.Or(in.TakeoverDelay, DefaultTakeoverDelay)
 	in.Hysteresis = cmp.Or(in.Hysteresis, DefaultHysteresis)
-	if in.World.Ranks == nil {
-		in.World.Ranks = &Ranks{}
-	}
-	if in.World.shares == nil {
-		in.World.shares = in.World.sharesByNode()
-	}
+	in.World = in.World.withCaches()
 	p := &planner{
-		Input: in,
-		used:  in.World.usageByNode(),
+		Input:  in,
+		survey: Survey{World: in.World, Usage: in.World.usageByNode()},
 		out: Output{Timers: Timers{
 			Empty: map[Slot]time.Duration{}, Failed: map[Slot]time.Duration{},
 			Boots: map[Boot]time.Duration{}, Stray: map[string]time.Duration{},
@@ -264,6 +259,7 @@ func newPlanner(in Input) *planner {
 		}},
 		wanted: map[string]bool{}, keep: map[string]bool{}, memberOf: slotsByInstance(in.Copies),
 	}
+	p.survey.Own = p
 	p.replaceGuesses()
 	p.countReservations()
 	p.handovers = p.nextHandovers()
@@ -274,22 +270,20 @@ func newPlanner(in Input) *planner {
 
 type planner struct {
 	Input
-	self          *crdt.Node                  // nil until this node has published its node record
-	used          map[stmt.Key]crdt.Resources // by claims, read-only; see usedBy
-	ownUsage      crdt.Resources              // this node's reservations, plus growth that is still to be granted
-	reserved      map[string]crdt.Resources   // by VM ID; see countReservations
-	reservedTotal crdt.Resources              // sum of reserved
+	self          *crdt.Node                // nil until this node has published its node record
+	survey        Survey                    // with this planner as its Own
+	ownUsage      crdt.Resources            // this node's reservations, plus growth that is still to be granted
+	reserved      map[string]crdt.Resources // by VM ID; see countReservations
+	reservedTotal crdt.Resources            // sum of reserved
 	out           Output
 	wanted        map[string]bool // packs to fetch, in p.out.Fetch
 	keep          map[string]bool
-	laterFetches  []string                          // packs to fetch after those of claims
-	handovers     map[stmt.Key]Slot                 // see nextHandovers
-	quotas        map[stmt.Key]map[Slot]quotaExcess // cache of overQuota, by owner
-	oldClaims     []crdt.Claim                      // this node's claims before this plan
-	reasons       map[Slot]Decision                 // see recordReason
-	memberOf      map[string][]int                  // the slots of Copies, by instance
-	standbyQuotas map[stmt.Key]map[Slot]int         // cache of standbyQuota, by owner
-	isHandingOver bool                              // this node has stopped a copied replica for another node
+	laterFetches  []string          // packs to fetch after those of claims
+	handovers     map[stmt.Key]Slot // see nextHandovers
+	oldClaims     []crdt.Claim      // this node's claims before this plan
+	reasons       map[Slot]Decision // see recordReason
+	memberOf      map[string][]int  // the slots of Copies, by instance
+	isHandingOver bool              // this node has stopped a copied replica for another node
 }
 
 func (p *planner) wakeAt(t time.Duration) {

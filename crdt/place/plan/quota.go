@@ -21,13 +21,18 @@ const (
 	shareNew            // not claimed
 )
 
+type slotID struct {
+	instance string
+	slot     int
+}
+
 type quotaShare struct {
 	spec  *appspec.Spec
 	slot  int
 	class int
 }
 
-func (sh quotaShare) key() Slot { return Slot{sh.spec.ID, sh.slot} }
+func (sh quotaShare) key() slotID { return slotID{sh.spec.ID, sh.slot} }
 
 type quotaExcess struct {
 	why string
@@ -49,18 +54,18 @@ func (w World) quotaOf(owner stmt.Key) (q stmt.Quota, bounded bool) {
 // has no quota. Claimed slots count first, so a new instance, another replica or a larger size
 // never stops a running replica. Ties go to the lower instance ID, then to the lower slot. Liveness
 // is ignored, so equal views give equal results.
-func (w World) overQuota(owner stmt.Key) map[Slot]quotaExcess {
+func (w World) overQuota(owner stmt.Key) map[slotID]quotaExcess {
 	over, _ := w.judgeQuota(owner)
 	return over
 }
 
 // judgeQuota is overQuota, and also returns the account of an owner with a quota of disk.
-func (w World) judgeQuota(owner stmt.Key) (over map[Slot]quotaExcess, disks diskquota.Account) {
+func (w World) judgeQuota(owner stmt.Key) (over map[slotID]quotaExcess, disks diskquota.Account) {
 	quota, bounded := w.quotaOf(owner)
 	if !bounded {
 		return nil, disks
 	}
-	over = map[Slot]quotaExcess{}
+	over = map[slotID]quotaExcess{}
 	var sum stmt.Quota
 	begun, shares := map[string]bool{}, w.quotaShares(owner)
 	for _, sh := range shares {
@@ -163,28 +168,6 @@ func countNoun(n int, noun string) string {
 	return fmt.Sprintf("%d %ss", n, noun)
 }
 
-// excessOf returns why a slot is over its owner's quota, or the zero value if it is not.
-func (p *planner) excessOf(s *appspec.Spec, slot int) quotaExcess {
-	if p.quotas == nil {
-		p.quotas = map[stmt.Key]map[Slot]quotaExcess{}
-	}
-	slots, known := p.quotas[s.Owner]
-	if !known {
-		slots = p.World.overQuota(s.Owner)
-		p.quotas[s.Owner] = slots
-	}
-	return slots[Slot{s.ID, slot}]
-}
-
-func (p *planner) isWhollyOverQuota(s *appspec.Spec) bool {
-	for slot := range s.Replicas {
-		if p.excessOf(s, slot).why == "" {
-			return false
-		}
-	}
-	return s.Replicas > 0
-}
-
 // Only a replica's present node has the definition of a VM that keeps its old size. A standby could not start that
 // VM, so a holder undoes a release that the quota refuses. The fallback then passes to the next holder.
 
@@ -202,7 +185,7 @@ func smallerFallback(s *appspec.Spec) *appspec.Spec {
 		return nil
 	}
 	previous, ok := s.Previous()
-	if need := place.Need(*s); !ok || maxResources(need, place.Need(previous)) != need {
+	if need := place.Need(*s); !ok || need.Max(place.Need(previous)) != need {
 		return nil
 	}
 	return &previous
@@ -211,7 +194,7 @@ func smallerFallback(s *appspec.Spec) *appspec.Spec {
 // quotaMoveRefusal explains why the holder cannot pass on a replica whose release the quota refuses, and that it could
 // not undo. The next holder would run that release. It is empty for all other replicas.
 func (p *copyPlanner) quotaMoveRefusal(s *appspec.Spec, c crdt.Claim) string {
-	why := p.excessOf(s, c.Slot).why
+	why := p.survey.excessOf(s, c.Slot).why
 	if why == "" && c.WhyUndone(s) == "" && p.Packs[s.Pack].State == Complete {
 		_, why = p.judgeKeptDisks(s, c)
 	}

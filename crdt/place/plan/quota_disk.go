@@ -59,7 +59,7 @@ func (w World) diskOf(sh quotaShare) diskquota.Replica {
 
 // refuseDisks adds to over the slots whose specs fit the quota, but which cannot start or grow beside the disks that
 // exist. It returns the account with all others.
-func (w World) refuseDisks(limit uint64, shares []quotaShare, over map[Slot]quotaExcess) diskquota.Account {
+func (w World) refuseDisks(limit uint64, shares []quotaShare, over map[slotID]quotaExcess) diskquota.Account {
 	account, kept := diskquota.Account{Limit: limit}, ""
 	var mostKept uint64
 	for _, sh := range shares {
@@ -95,7 +95,7 @@ func (w World) MostDisk(s *appspec.Spec, slot int) (most uint64, bounded bool) {
 	}
 	over, account := w.judgeQuota(s.Owner)
 	r := w.diskOf(quotaShare{s, slot, shareRuns})
-	if over[Slot{s.ID, slot}].why == "" && newestClaim(w.Claims[s.ID], slot).WhyUndone(s) == "" {
+	if over[slotID{s.ID, slot}].why == "" && newestClaim(w.Claims[s.ID], slot).WhyUndone(s) == "" {
 		r.Has = r.Size() // the account has granted that
 	}
 	return account.Most(r), true
@@ -134,32 +134,18 @@ func (p *planner) judgeKeptDisks(s *appspec.Spec, c crdt.Claim) (grown *appspec.
 	return grown, why
 }
 
-// allowedStandbys returns how many standbys a slot may have within its owner's quota.
-func (p *planner) allowedStandbys(s *appspec.Spec, slot int) int {
-	if p.standbyQuotas == nil {
-		p.standbyQuotas = map[stmt.Key]map[Slot]int{}
-	}
-	allowed, known := p.standbyQuotas[s.Owner]
-	if !known {
-		allowed = p.World.standbyQuota(s.Owner)
-		p.standbyQuotas[s.Owner] = allowed
-	}
-	if allowed == nil {
-		return s.WantedCopies() - 1
-	}
-	return allowed[Slot{s.ID, slot}]
-}
-
 // standbyQuota shares the disk that an owner's replicas leave of the quota. It returns nil if the owner's disk is
 // unlimited.
-func (w World) standbyQuota(owner stmt.Key) map[Slot]int {
+func (w World) standbyQuota(owner stmt.Key) map[slotID]int {
 	limit := w.diskLimit(owner)
 	if limit == 0 {
 		return nil
 	}
 	over := w.overQuota(owner)
 	shares := slices.DeleteFunc(w.quotaShares(owner), func(sh quotaShare) bool { return over[sh.key()].stops() })
-	slices.SortFunc(shares, func(a, b quotaShare) int { return a.key().Compare(b.key()) })
+	slices.SortFunc(shares, func(a, b quotaShare) int {
+		return cmp.Or(cmp.Compare(a.spec.ID, b.spec.ID), cmp.Compare(a.slot, b.slot))
+	})
 	replicas := make([]diskquota.Replica, len(shares))
 	for i, sh := range shares {
 		replicas[i] = w.diskOf(sh)
@@ -167,7 +153,7 @@ func (w World) standbyQuota(owner stmt.Key) map[Slot]int {
 			replicas[i] = replicas[i].Unchanged()
 		}
 	}
-	allowed := map[Slot]int{}
+	allowed := map[slotID]int{}
 	for i, n := range diskquota.ShareStandbys(limit, replicas) {
 		allowed[shares[i].key()] = n
 	}

@@ -38,7 +38,8 @@ func (c *copySwarm) withWeb(gib uint64) World {
 
 func (c *copySwarm) expectWeb(gib uint64, want string) {
 	c.t.Helper()
-	if got := c.withWeb(gib).overQuota(c.spec.Owner)[Slot{"web", 0}].why; got != want {
+	survey := Survey{World: c.withWeb(gib)}
+	if got := survey.excessOf(survey.World.findSpec("web"), 0).why; got != want {
 		c.t.Errorf("a new instance of %d GiB: %q, want %q", gib, got, want)
 	}
 }
@@ -79,7 +80,8 @@ func TestNoShipCostsALastStandby(t *testing.T) {
 	c.expectWeb(10, "")
 	c.expectWeb(11, "over its owner's quota: 30720 MiB of disk allowed, and replicas have 10 GiB and their last standbys 10 GiB; it needs 11 GiB")
 	for gib, want := range map[uint64]int{10: 1, 11: 2} {
-		if got := c.withWeb(gib).standbyQuota(c.spec.Owner)[db0]; got != want {
+		survey := Survey{World: c.withWeb(gib)}
+		if got := survey.allowedStandbys(survey.World.findSpec("db"), 0); got != want {
 			t.Errorf("beside a new instance of %d GiB, db may have %d standbys, want %d", gib, got, want)
 		}
 	}
@@ -109,7 +111,8 @@ func TestAHostThatOverstatesADiskStopsNoOtherReplicaAndNoRelease(t *testing.T) {
 	c.change(func(s *appspec.Spec) { s.Restart++ })
 	w := c.withWeb(1)
 	w.Claims["web"] = []crdt.Claim{{Node: c.key(3), Instance: "web", Phase: crdt.ClaimRunning, Disk: 1 << 47}}
-	if over, standbys := w.overQuota(c.spec.Owner), w.standbyQuota(c.spec.Owner)[db0]; len(over) > 0 || standbys != 1 {
+	survey := Survey{World: w}
+	if over, standbys := w.Overruns(), survey.allowedStandbys(w.findSpec("db"), 0); len(over) > 0 || standbys != 1 {
 		t.Errorf("%v are over the quota and db may have %d standbys, want none and 1", over, standbys)
 	}
 }

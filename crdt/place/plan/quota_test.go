@@ -46,11 +46,11 @@ func quotaWorld(t *rapid.T) (World, stmt.Quota) {
 	return w, q
 }
 
-func slotsWithinQuota(w World) map[Slot]bool {
-	out := map[Slot]bool{}
+func slotsWithinQuota(w World) map[slotID]bool {
+	out := map[slotID]bool{}
 	over := w.overQuota(stmt.Key{99})
 	for _, sh := range w.quotaShares(stmt.Key{99}) {
-		if k := (Slot{sh.spec.ID, sh.slot}); over[k].why == "" {
+		if k := (slotID{sh.spec.ID, sh.slot}); over[k].why == "" {
 			out[k] = true
 		}
 	}
@@ -69,9 +69,9 @@ func TestQuotaHolds(t *testing.T) {
 		for i := range w.Instances {
 			specs[w.Instances[i].ID] = &w.Instances[i]
 		}
-		add := func(sum stmt.Quota, k Slot) stmt.Quota {
-			n := place.Need(*specs[k.Instance])
-			if !instances[k.Instance] {
+		add := func(sum stmt.Quota, k slotID) stmt.Quota {
+			n := place.Need(*specs[k.instance])
+			if !instances[k.instance] {
 				sum.Instances++
 			}
 			sum.Replicas++
@@ -80,7 +80,7 @@ func TestQuotaHolds(t *testing.T) {
 		}
 		for k := range got {
 			sum = add(sum, k)
-			instances[k.Instance] = true
+			instances[k.instance] = true
 		}
 		if bound := exceededLimit(sum, q); bound != "" {
 			t.Fatalf("%+v of %+v: %s allowed", sum, q, bound)
@@ -115,7 +115,7 @@ func TestQuotaHolds(t *testing.T) {
 		}
 		after := slotsWithinQuota(more)
 		for _, sh := range w.quotaShares(stmt.Key{99}) {
-			if k := (Slot{sh.spec.ID, sh.slot}); sh.class == shareRuns && got[k] && !after[k] {
+			if k := (slotID{sh.spec.ID, sh.slot}); sh.class == shareRuns && got[k] && !after[k] {
 				t.Fatalf("the running slot %v lost its quota share to a new replica", k)
 			}
 		}

@@ -167,7 +167,7 @@ func (p *planner) failureOf(s *appspec.Spec, c crdt.Claim, vm VMStatus, within t
 func (p *planner) mayRunPrevious(s *appspec.Spec) bool {
 	previous, _ := s.Previous()
 	need := place.Need(*s)
-	return place.OutOfBounds(previous) == "" && (maxResources(need, place.Need(previous)) == need || p.World.fitsQuota(&previous))
+	return place.OutOfBounds(previous) == "" && (need.Max(place.Need(previous)) == need || p.World.fitsQuota(&previous))
 }
 
 // fitsQuota reports whether an owner would be within the quota if an instance had the size of s. The

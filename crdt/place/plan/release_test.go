@@ -210,7 +210,7 @@ func TestRestartAfterAnUndoRebootsThePreviousReleaseInTurn(t *testing.T) {
 	first, second := h.claim(), h.claim()
 	second.Slot = 1
 	isSecondsTurn := func() bool {
-		return (&planner{Input: h.in}).isRolloutTurn(&previous, []crdt.Claim{first, second}, second)
+		return isRolloutTurn(h.in.World, &previous, []crdt.Claim{first, second}, second)
 	}
 	if isSecondsTurn() {
 		t.Error("two replicas restart at once")

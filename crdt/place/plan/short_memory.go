@@ -22,5 +22,5 @@ func withBorrowed(s *appspec.Spec, r crdt.Resources) crdt.Resources {
 // smaller node would only take the shortage along.
 func (p *copyPlanner) couldLendAll(s *appspec.Spec, k stmt.Key) bool {
 	n := p.World.nodeRecord(k)
-	return n != nil && p.usedBy(k).Memory+place.Need(*s).Memory <= n.Total.Memory
+	return n != nil && p.UsedBy(k).Memory+place.Need(*s).Memory <= n.Total.Memory
 }

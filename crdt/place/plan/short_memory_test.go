@@ -56,7 +56,7 @@ func TestANodeTakesSleepersWhileItHasRoomToWakeOne(t *testing.T) {
 		s.MemoryBytes = 512 << 20
 		used, count := crdt.Resources{}, 0
 		for ; noRoomReason(n, used, s) == ""; count++ {
-			used = addResources(used, keptRoom(s))
+			used = used.Plus(keptRoom(s))
 		}
 		if limited := withBorrowed(s, keptRoom(s)); count != want || limited.Memory != s.MemoryBytes || limited.CPUs != 1 {
 			t.Errorf("%d replicas fit, want %d; each counts as %+v for the operator's limits", count, want, limited)

@@ -10,7 +10,7 @@ import (
 
 // planSpare keeps a copy of the pack of s on this node, if it is one of the instance's spares.
 func (p *planner) planSpare(s *appspec.Spec, claims []crdt.Claim, runs bool) {
-	if runs || p.self == nil || !p.acceptsOwner(s) || unsupportedReason(s) != "" || p.isWhollyOverQuota(s) {
+	if runs || p.self == nil || !p.acceptsOwner(s) || unsupportedReason(s) != "" || p.survey.isWhollyOverQuota(s) {
 		return
 	}
 	if p.planStandbyNeeds(s) {
@@ -110,8 +110,8 @@ func (w World) WantedHolders(pack string) int {
 				nodes[c.Node] = true
 			}
 		}
-		p := planner{World: w}
-		if p.isWhollyOverQuota(s) {
+		survey := Survey{World: w}
+		if survey.isWhollyOverQuota(s) {
 			continue
 		}
 		for _, k := range w.spareNodes(s, w.Claims[s.ID]) {

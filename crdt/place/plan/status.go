@@ -168,7 +168,7 @@ func (w World) WithoutStale(claims []crdt.Claim) []crdt.Claim {
 		}
 		if why := w.Stale(*c); why != "" {
 			c.Phase, c.Ready, c.StartedAt, c.ReadyAt = crdt.ClaimClaimed, false, 0, 0
-			setReason(c, codes.Unconfirmed, why)
+			c.SetReason(codes.Why{Code: codes.Unconfirmed}, why)
 		}
 	}
 	return out
@@ -183,16 +183,16 @@ func (w World) summarizeSlots(s *appspec.Spec) slotSummary {
 			*to = cause{code, fmt.Sprintf(format, args...)}
 		}
 	}
-	p := planner{World: w, used: w.usageByNode()}
+	survey := Survey{World: w, Usage: w.usageByNode()}
 	takers := map[int]bool{}
-	if vacant, _ := p.findVacantSlots(s, claims); len(vacant) > 0 && p.hasTaker(s, claims) {
+	if vacant, _ := survey.findVacantSlots(s, claims); len(vacant) > 0 && survey.hasTaker(s, claims) {
 		for _, v := range vacant {
 			takers[v.slot] = true
 		}
 	}
 	for slot := range s.Replicas {
 		best, ok := w.displayedClaim(s, claims, slot)
-		code, over := best.Why().Code, p.excessOf(s, slot)
+		code, over := best.Why().Code, survey.excessOf(s, slot)
 		refusal := strings.TrimPrefix(best.Reason, reasonChangeRefused)
 		node, stranded := w.deadVolumeHolder(s, claims, slot)
 		awaited := w.awaitedTakeover(s, slot)

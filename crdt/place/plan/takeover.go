@@ -6,8 +6,6 @@ import (
 
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/appspec"
-	"github.com/formthefog/formation/crdt/place"
-	"github.com/formthefog/formation/crdt/stmt"
 )
 
 // DefaultTakeoverDelay is how long the best-ranked node waits for a dead node to come back.
@@ -15,81 +13,6 @@ const DefaultTakeoverDelay = 10 * time.Second
 
 // rankStep is how much later each further rank claims a slot that never ran.
 const rankStep = time.Second
-
-// occupiedNodes returns the nodes that cannot take another slot of s: they have one, or failed to
-// run one at the current spec.
-func (w World) occupiedNodes(s *appspec.Spec, claims []crdt.Claim) map[stmt.Key]bool {
-	out := map[stmt.Key]bool{}
-	for _, c := range claims {
-		if !w.isDead(c.Node) && !isOutdatedFailure(s, c) {
-			out[c.Node] = true
-		}
-	}
-	return out
-}
-
-// vacancy is a slot without a holder, and the nodes that may claim it, in turn.
-type vacancy struct {
-	slot  int
-	turns []stmt.Key
-}
-
-// findVacancies returns the slots of s that have no holder. The turns list only nodes that could
-// claim the slot now: not those that have a slot, failed to run one or are full. place.Rank orders
-// them so that no two vacancies wait for the same node.
-func (p *planner) findVacancies(s *appspec.Spec, claims []crdt.Claim) []vacancy {
-	out, held := p.findVacantSlots(s, claims)
-	if len(out) == 0 {
-		return nil
-	}
-	occupied := p.World.occupiedNodes(s, claims)
-	able := func(n *crdt.Node) bool {
-		_, holds := held[n.Key]
-		return p.World.isAvailable(n) && (holds || !occupied[n.Key] && p.hasRoom(n, s))
-	}
-	for i := range out {
-		for _, k := range p.World.rankForSlot(s, out[i].slot, able, held) {
-			if !occupied[k] && p.World.mayGetRestore(s, out[i].slot, k) {
-				out[i].turns = append(out[i].turns, k)
-			}
-		}
-	}
-	return out
-}
-
-// findVacantSlots returns the vacancies of s without their turns, and the slots that nodes hold.
-func (p *planner) findVacantSlots(s *appspec.Spec, claims []crdt.Claim) (out []vacancy, held map[stmt.Key]int) {
-	held = map[stmt.Key]int{}
-	for slot := range s.Replicas {
-		holders := p.World.slotHolders(s, claims, slot)
-		_, waits := p.World.deadVolumeHolder(s, claims, slot)
-		if len(holders) == 0 && !waits && !p.isCopied(s, slot) && p.excessOf(s, slot).why == "" {
-			out = append(out, vacancy{slot: slot})
-		}
-		for _, c := range holders {
-			held[c.Node] = slot
-		}
-	}
-	return out, held
-}
-
-// hasTaker reports whether the vacancies of s have any turns. It ranks no node, and so is cheap in a large swarm.
-func (p *planner) hasTaker(s *appspec.Spec, claims []crdt.Claim) bool {
-	occupied := p.World.occupiedNodes(s, claims)
-	mayTake := p.World.eligibleFilter(s, func(n *crdt.Node) bool {
-		if !p.World.isAvailable(n) || occupied[n.Key] || !p.hasRoom(n, s) {
-			return false
-		}
-		eligible, _ := place.Eligible(*s, toCandidate(n))
-		return eligible
-	})
-	for i := range p.World.Nodes {
-		if mayTake(i) {
-			return true
-		}
-	}
-	return false
-}
 
 // takeoverSchedule returns when this node saw the slot become vacant. The node of rank r may claim
 // it at start + delay + r × perRank. delay is zero for a slot that no node died or failed on.
@@ -127,7 +50,7 @@ func (p *planner) trackVacancies(s *appspec.Spec, claims []crdt.Claim) {
 		return
 	}
 	for slot := range s.Replicas {
-		if len(p.World.slotHolders(s, claims, slot)) == 0 && p.excessOf(s, slot).why == "" && !p.awaitsEarlierHandover(s, claims, slot) {
+		if len(p.World.slotHolders(s, claims, slot)) == 0 && p.survey.excessOf(s, slot).why == "" && !p.awaitsEarlierHandover(s, claims, slot) {
 			p.takeoverSchedule(s, claims, slot)
 		}
 	}
@@ -138,7 +61,7 @@ func (p *planner) trackVacancies(s *appspec.Spec, claims []crdt.Claim) {
 func (p *planner) claimVacancy(s *appspec.Spec, claims []crdt.Claim, busy bool) bool {
 	var pick *vacancy
 	var isTakeover bool // a takeover, which counts against the budget
-	for _, v := range p.findVacancies(s, claims) {
+	for _, v := range p.survey.findVacancies(s, claims) {
 		if !isClaimable(s, v.slot) || p.awaitsEarlierHandover(s, claims, v.slot) {
 			continue
 		}
@@ -189,7 +112,7 @@ func (p *planner) newClaim(s *appspec.Spec, claims []crdt.Claim, slot int) crdt.
 
 func (p *planner) startClaim(s *appspec.Spec, claims []crdt.Claim, c crdt.Claim) {
 	need, slot := keptRoom(s), c.Slot
-	p.ownUsage = addResources(p.ownUsage, need)
+	p.ownUsage = p.ownUsage.Plus(need)
 	p.reserve(appspec.VMID(s.ID, slot), need)
 	delete(p.out.Timers.Empty, Slot{s.ID, slot})
 	delete(p.out.Timers.Failed, Slot{s.ID, slot})

@@ -92,7 +92,7 @@ func exceededTerm(n *crdt.Node, shares ownerShares, owner stmt.Key, need crdt.Re
 	own, others := withResources(shares[owner], need), need
 	for k, q := range shares { // any order: sums
 		if !nodelabel.IsOperatorIn(n.Labels, k) {
-			others = addResources(others, crdt.Resources{CPUs: q.CPUs, Memory: q.Memory, Disk: q.Disk})
+			others = others.Plus(crdt.Resources{CPUs: q.CPUs, Memory: q.Memory, Disk: q.Disk})
 		}
 	}
 	if need.Memory == 0 {
@@ -114,7 +114,7 @@ func exceededTerm(n *crdt.Node, shares ownerShares, owner stmt.Key, need crdt.Re
 	return ""
 }
 
-// hasRoom reports whether n has room for another replica of s, within its operator's limits.
-func (p *planner) hasRoom(n *crdt.Node, s *appspec.Spec) bool {
-	return noRoomReason(n, p.usedBy(n.Key), s) == "" && p.limitReason(n, s, place.Need(*s), "") == ""
+// HasRoom reports whether n has room for another replica of s, within its operator's limits.
+func (p *planner) HasRoom(n *crdt.Node, s *appspec.Spec) bool {
+	return noRoomReason(n, p.UsedBy(n.Key), s) == "" && p.limitReason(n, s, place.Need(*s), "") == ""
 }

@@ -78,7 +78,7 @@ func (p *planner) planRelease(s *appspec.Spec, claims []crdt.Claim, c crdt.Claim
 	if !current && vm.Next != nil && vm.Next.runs(s) && p.planBeside(s, claims, c, vm) {
 		return true
 	}
-	if !current && exists && vm.Ready && !p.isRolloutTurn(s, claims, c) {
+	if !current && exists && vm.Ready && !isRolloutTurn(p.World, s, claims, c) {
 		p.fetchPack(s.Pack, true)
 		p.retainVM(c, vm, codes.AwaitsRollout, reasonAwaitsRollout)
 		return true
@@ -167,10 +167,10 @@ func observeMesh(c *crdt.Claim, vm VMStatus) {
 // have a claim must serve the current spec. So a replica that fails stops the rollout, and the
 // others keep serving. The last replica that serves also waits for one that is starting, because
 // the owner may have changed the spec twice.
-func (p *planner) isRolloutTurn(s *appspec.Spec, claims []crdt.Claim, c crdt.Claim) bool {
+func isRolloutTurn(w World, s *appspec.Spec, claims []crdt.Claim, c crdt.Claim) bool {
 	serves, coming := false, false
 	for slot := range s.Replicas {
-		best, ok := p.World.displayedClaim(s, claims, slot)
+		best, ok := w.displayedClaim(s, claims, slot)
 		if !ok || slot == c.Slot {
 			continue
 		}

@@ -27,7 +27,7 @@ type World struct {
 	// Copies are the parts that nodes publish of the slots' data, by instance; see crdt.View.Copies.
 	Copies map[string][]crdt.Claim
 	// Stale returns StaleRestarted or StaleReturned if a claim may be out of date, and ""
-	// otherwise. nil trusts all claims. It affects only what is displayed; see Present.
+	// otherwise. nil trusts all claims. It affects only what is displayed; see WithoutStale.
 	Stale func(c crdt.Claim) string
 	// Ranks is an optional cache, to be kept from one plan to the next.
 	Ranks *Ranks
@@ -74,6 +74,18 @@ type World struct {
 // not change afterwards.
 func (w World) Counted() World {
 	w.used, w.shares = w.usageByNode(), w.sharesByNode()
+	return w
+}
+
+// withCaches returns w with the caches that one plan needs, where it lacks them. Instances and Claims must not change
+// afterwards.
+func (w World) withCaches() World {
+	if w.Ranks == nil {
+		w.Ranks = &Ranks{}
+	}
+	if w.shares == nil {
+		w.shares = w.sharesByNode()
+	}
 	return w
 }
 
