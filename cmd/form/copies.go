@@ -14,7 +14,8 @@ import (
 	"github.com/formthefog/formation/cmd/internal/protocol/appinfo"
 	"github.com/formthefog/formation/cmd/internal/protocol/text/phrase"
 	"github.com/formthefog/formation/crdt/appspec"
-	"github.com/formthefog/formation/crdt/place/plan"
+	"github.com/formthefog/formation/crdt/place/plan/explain"
+	"github.com/formthefog/formation/crdt/place/plan/world"
 	storerun "github.com/formthefog/formation/store/run"
 )
 
@@ -25,11 +26,11 @@ var copiesHeader = []string{"COPIES", "TAKEOVER", "AT RISK"}
 func copiesCells(i api.Instance) []string {
 	if len(i.Protection) == 0 {
 		if appinfo.LacksCopies(i) {
-			return []string{"off", "", string(plan.LossEverything)}
+			return []string{"off", "", string(world.LossEverything)}
 		}
 		return make([]string, len(copiesHeader))
 	}
-	losses := []plan.Loss{plan.LossNothing, plan.LossSeconds, plan.LossSinceTime, plan.LossEverything}
+	losses := []world.Loss{world.LossNothing, world.LossSeconds, world.LossSinceTime, world.LossEverything}
 	counted := slices.DeleteFunc(slices.Clone(i.Protection), func(p api.Protection) bool { return !mayHaveData(i, p) || appinfo.HasNoData(i, p.Slot) })
 	if len(counted) == 0 {
 		counted = i.Protection
@@ -52,10 +53,10 @@ func copiesCells(i api.Instance) []string {
 	}
 	risk := string(worst.Loss)
 	if !hasCopiedData(i) {
-		takeover, risk = "", string(plan.LossNothing)
-	} else if worst.Loss == plan.LossSinceTime && worst.LossSince != nil {
+		takeover, risk = "", string(world.LossNothing)
+	} else if worst.Loss == world.LossSinceTime && worst.LossSince != nil {
 		risk = "writes since " + phrase.Time(worst.LossSince)
-	} else if worst.Loss == plan.LossSinceTime {
+	} else if worst.Loss == world.LossSinceTime {
 		risk = "recent writes"
 	}
 	return []string{fmt.Sprintf("%d/%d", inStep, worst.Wanted+1), takeover, risk}
@@ -92,9 +93,9 @@ func (a *app) writeCopies(w io.Writer, i api.Instance) {
 	}
 	for _, m := range i.Moves {
 		switch m.State {
-		case plan.MovePending:
+		case explain.MovePending:
 			lines = append(lines, fmt.Sprintf("replica %d: a move is under way", m.Slot))
-		case plan.MoveFailed:
+		case explain.MoveFailed:
 			lines = append(lines, fmt.Sprintf("replica %d: its last move failed: %s", m.Slot, m.Failure))
 		}
 	}

@@ -8,7 +8,7 @@ import (
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/nodelabel"
-	"github.com/formthefog/formation/crdt/place/plan"
+	"github.com/formthefog/formation/crdt/place/plan/world"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/internal/codes"
 )
@@ -61,17 +61,17 @@ func TestABadReplicateIsInvalidInput(t *testing.T) {
 
 func TestLsShowsTheLeastProtectedReplica(t *testing.T) {
 	node := stmt.Key{1}
-	safe := api.Protection{Epoch: 1, Holder: node, Successor: node, InStep: 2, Wanted: 2, Automatic: true, Loss: plan.LossNothing}
-	ofTwo := api.Protection{Epoch: 1, Holder: node, Successor: node, InStep: 1, Wanted: 2, Loss: plan.LossNothing}
-	orphan := api.Protection{Epoch: 1, Holder: node, HolderAbsent: true, Successor: node, InStep: 1, Wanted: 2, Loss: plan.LossSinceTime}
-	neverStarted := api.Protection{Slot: 1, Wanted: 1, Loss: plan.LossEverything}
-	alone := api.Protection{Epoch: 1, Holder: node, Wanted: 2, Loss: plan.LossEverything}
+	safe := api.Protection{Epoch: 1, Holder: node, Successor: node, InStep: 2, Wanted: 2, Automatic: true, Loss: world.LossNothing}
+	ofTwo := api.Protection{Epoch: 1, Holder: node, Successor: node, InStep: 1, Wanted: 2, Loss: world.LossNothing}
+	orphan := api.Protection{Epoch: 1, Holder: node, HolderAbsent: true, Successor: node, InStep: 1, Wanted: 2, Loss: world.LossSinceTime}
+	neverStarted := api.Protection{Slot: 1, Wanted: 1, Loss: world.LossEverything}
+	alone := api.Protection{Epoch: 1, Holder: node, Wanted: 2, Loss: world.LossEverything}
 	for want, all := range map[string][]api.Protection{
 		"3/3|automatic|nothing":    {safe},
 		"2/3|manual|nothing":       {safe, ofTwo},
 		"1/3|manual|recent writes": {orphan, safe},
 		"1/3|none|everything":      {safe, alone, ofTwo},
-		"2/2|manual|nothing":       {{Epoch: 1, Holder: node, Successor: node, InStep: 1, Wanted: 1, Loss: plan.LossNothing}, neverStarted},
+		"2/2|manual|nothing":       {{Epoch: 1, Holder: node, Successor: node, InStep: 1, Wanted: 1, Loss: world.LossNothing}, neverStarted},
 		"||":                       nil,
 	} {
 		if got := strings.Join(copiesCells(api.Instance{Protection: all}), "|"); got != want {

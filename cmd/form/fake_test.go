@@ -33,7 +33,7 @@ import (
 	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/authors"
 	"github.com/formthefog/formation/crdt/nodelabel"
-	"github.com/formthefog/formation/crdt/place/plan"
+	"github.com/formthefog/formation/crdt/place/plan/world"
 	"github.com/formthefog/formation/crdt/statesync"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/fogvm/vmhost/flowlog"
@@ -326,7 +326,7 @@ func newHome(t *testing.T) *home {
 // handlerOf returns a daemon's API, which treats every caller as the local owner.
 func (h *home) handlerOf(d *daemon) http.Handler {
 	handler := api.NewHandler(api.Config{History: h.past, Usage: &d.usage, Keys: &d.keys, Eraser: d, State: d, Statements: d, Placement: d, Packs: d, Host: d, Guests: d, Operator: d, Root: d, Memberships: d, Admissions: d, Mesh: d.Mesh, PublicURLs: d.Public,
-		World: func(v *crdt.View) plan.World { return plan.WorldOf(v, stmt.Key{}, nil) }, Now: time.Now, SecretSalts: d.secretSalts,
+		World: func(v *crdt.View) world.World { return world.Of(v, stmt.Key{}, nil) }, Now: time.Now, SecretSalts: d.secretSalts,
 		PutVariableKeys: func(stmt.Key, []api.VariableKey) error { return nil },
 		FindFlows:       func(ctx context.Context, q api.FlowQuery) (api.FlowReport, error) { return abuse.Find(ctx, h.flows, q) }})
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {

@@ -7,7 +7,7 @@ import (
 
 	"github.com/formthefog/formation/cmd/internal/protocol/api"
 	"github.com/formthefog/formation/crdt"
-	"github.com/formthefog/formation/crdt/place/plan"
+	planworld "github.com/formthefog/formation/crdt/place/plan/world"
 )
 
 // hostInfo implements api.Host.
@@ -78,7 +78,7 @@ func (h *hostInfo) Capacity() api.Capacity {
 	if published, ok := h.state.View().Node(h.id.NodeKey()); ok {
 		t = published.Total
 	}
-	free := plan.World(h.rec.World()).Free(crdt.Node{Key: h.id.NodeKey(), Total: t})
+	free := planworld.World(h.rec.World()).Free(crdt.Node{Key: h.id.NodeKey(), Total: t})
 	return api.Capacity{
 		CPUs: t.CPUs, Memory: t.Memory, Disk: t.Disk, FreeCPUs: min(t.CPUs, free.CPUs), FreeMemory: free.Memory, FreeDisk: free.Disk,
 	}

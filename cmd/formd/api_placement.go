@@ -6,6 +6,8 @@ import (
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/place/plan"
+	"github.com/formthefog/formation/crdt/place/plan/explain"
+	planworld "github.com/formthefog/formation/crdt/place/plan/world"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/internal/codes"
 )
@@ -22,10 +24,10 @@ func newPlacement(self stmt.Key, rec *reconcile.Reconciler, prober *reconcile.Pr
 	return &placement{self: self, rec: rec, prober: prober, worlds: api.WorldCache{Build: rec.WorldOf, Verdicts: prober.Verdicts}}
 }
 
-func (p *placement) worldOf(v *crdt.View) plan.World { return p.worlds.Of(v) }
+func (p *placement) worldOf(v *crdt.View) planworld.World { return p.worlds.Of(v) }
 
 func (p *placement) Status(v *crdt.View, s appspec.Spec) (word, reason string, code codes.Code) {
-	return plan.StatusWithCode(p.worldOf(v), &s)
+	return explain.StatusWithCode(p.worldOf(v), &s)
 }
 
 func (p *placement) Claims(v *crdt.View, instance string) []crdt.Claim {

@@ -22,7 +22,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/owner/fleet/overview"
 	"github.com/formthefog/formation/cmd/internal/protocol/api"
 	"github.com/formthefog/formation/cmd/internal/protocol/history"
-	"github.com/formthefog/formation/crdt/place/plan"
+	"github.com/formthefog/formation/crdt/place/plan/explain"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/internal/testing/testwait"
 )
@@ -192,7 +192,7 @@ func TestOverviewPredictsAndRecordsTheDeathOfANode(t *testing.T) {
 	r.must(err)
 	s = r.await("pair to run", func(s overview.Swarm) bool { return !runsOn(s, "pair").IsZero() })
 	for name, f := range fates {
-		if on := runsOn(s, name); on != f.To || on.IsZero() != (f.Verdict == plan.Waits) {
+		if on := runsOn(s, name); on != f.To || on.IsZero() != (f.Verdict == explain.Waits) {
 			t.Errorf("%s runs on %v, but the forecast was: %s", name, on, f.Text)
 		}
 	}

@@ -49,7 +49,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/protocol/history"
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/automerge"
-	"github.com/formthefog/formation/crdt/place/plan"
+	planworld "github.com/formthefog/formation/crdt/place/plan/world"
 	"github.com/formthefog/formation/crdt/statesync"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/fogvm/copies"
@@ -411,9 +411,9 @@ func (d *formd) openReconciler() (err error) {
 	d.openCatalogue()
 	d.secrets = reconcile.NewSecretStore(reconcile.SecretStoreConfig{
 		Key: d.id.Key, Streams: d.streams, View: d.state.View, Dir: d.dataPath("secrets"),
-		World: func() plan.World {
+		World: func() planworld.World {
 			if !d.rec.Deciding() {
-				return plan.World{} // placement is not known yet
+				return planworld.World{} // placement is not known yet
 			}
 			return d.rec.WorldOf(d.state.View())
 		},
@@ -421,7 +421,7 @@ func (d *formd) openReconciler() (err error) {
 	})
 	if d.variables, err = variablekeys.Open(variablekeys.Config{
 		Key: d.id.Key, Dir: d.dataPath("variables"), Streams: d.streams, View: d.state.View, Changed: func() { d.rec.Kick() },
-		World: func(v *crdt.View) plan.World { return d.rec.WorldOf(v) }, Logger: d.log.With("part", "variables"),
+		World: func(v *crdt.View) planworld.World { return d.rec.WorldOf(v) }, Logger: d.log.With("part", "variables"),
 	}); err != nil {
 		return err
 	}

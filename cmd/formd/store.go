@@ -15,7 +15,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/protocol/release"
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/place"
-	"github.com/formthefog/formation/crdt/place/plan"
+	planworld "github.com/formthefog/formation/crdt/place/plan/world"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/p2p"
 	"github.com/formthefog/formation/store"
@@ -61,7 +61,7 @@ func askerOf(c api.Caller) packaccess.Asker {
 func (d *formd) openPackAccess() (err error) {
 	d.packAccess, err = packaccess.Open(packaccess.Config{
 		Path: d.dataPath("private-packs.json"), Store: d.store, View: d.state.View, RemovedDevice: d.state.RemovedDevice,
-		World: func(v *crdt.View) plan.World { return d.rec.WorldOf(v) },
+		World: func(v *crdt.View) planworld.World { return d.rec.WorldOf(v) },
 	})
 	if last, hasRun := d.state.View().Node(d.id.NodeKey()); err == nil && hasRun && place.ProtocolIn(last.Labels) == 0 {
 		return d.packAccess.AdoptUsers(context.Background())

@@ -12,7 +12,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/protocol/api"
 	"github.com/formthefog/formation/cmd/internal/protocol/config"
 	"github.com/formthefog/formation/crdt/appspec"
-	"github.com/formthefog/formation/crdt/place/plan"
+	planworld "github.com/formthefog/formation/crdt/place/plan/world"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/fogvm/vmhost"
 	"github.com/formthefog/formation/fogvm/vmhost/flowlog"
@@ -34,7 +34,7 @@ func findGuestBinary() (string, error) {
 // mostVolumeBytes lets a restore enlarge volumes as far as a release could: within this node's free capacity, and
 // within the owner's quota.
 func (d *formd) mostVolumeBytes(id string, has vmspec.Size) uint64 {
-	v, w := d.state.View(), plan.World(d.rec.World())
+	v, w := d.state.View(), planworld.World(d.rec.World())
 	self, isPublished := v.Node(d.id.NodeKey())
 	for _, c := range w.Own(d.id.NodeKey()) {
 		spec, exists := v.Instance(c.Instance)

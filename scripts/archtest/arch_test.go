@@ -32,7 +32,7 @@ var heavy = []struct{ pkg, module, reason string }{
 	{"fogvm/guestwire/guestconfig", "go.etcd.io/bbolt", "confidential guests link it"},
 	{"crdt/stmt", "github.com/libp2p/", "statements are verified where libp2p is not"},
 	{"crdt/place", "github.com/automerge/", "the core is pure"},
-	{"crdt/place/plan", "github.com/automerge/", "the core is pure"},
+	{"crdt/place/plan/explain", "github.com/automerge/", "the core is pure"},
 }
 
 // listed is a package as `go list -json` describes it.

@@ -27,7 +27,7 @@ var textSearches = map[string]string{
 	"cmd/internal/protocol/wellknown unreachable":       "a Reason of crypto/x509 is a number, not a text",
 	"cmd/internal/protocol/api Err":                     "it separates the hint from a stream's error",
 	"cmd/internal/owner/conn/swarm firstLine":           "it only shortens a message",
-	"crdt/place/plan shortageReason":                    "it only mends the grammar of a message",
+	"crdt/place/plan/explain shortageReason":            "it only mends the grammar of a message",
 }
 
 // Programs decide by codes, so that a message can be reworded without changing a decision.

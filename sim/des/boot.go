@@ -12,6 +12,7 @@ import (
 	"github.com/formthefog/formation/crdt/nodelabel"
 	"github.com/formthefog/formation/crdt/place"
 	"github.com/formthefog/formation/crdt/place/plan"
+	"github.com/formthefog/formation/crdt/place/plan/world"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/sim/chance"
 )
@@ -141,7 +142,7 @@ func (s *Sim) placeWorkload() {
 				break
 			}
 			n := there[at]
-			if f := &free[n.i]; f.CPUs*plan.CPUOvercommit >= r.CPUs && f.Memory >= r.Memory && f.Disk >= r.Disk {
+			if f := &free[n.i]; f.CPUs*world.CPUOvercommit >= r.CPUs && f.Memory >= r.Memory && f.Disk >= r.Disk {
 				f.Memory, f.Disk = f.Memory-r.Memory, f.Disk-r.Disk
 				claims[n.i] = append(claims[n.i], n.addRunningReplica(spec, slot))
 				slot++

@@ -10,6 +10,7 @@ import (
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/place/plan"
+	"github.com/formthefog/formation/crdt/place/plan/world"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/internal/codes"
 	"github.com/formthefog/formation/internal/lists"
@@ -125,7 +126,7 @@ func (s *Sim) checkPlan(n *node, in plan.Input, out plan.Output) {
 	if out.Wake != 0 && out.Wake <= in.Now {
 		s.reportBroken(PlanPure, "%v: wakes at %v, not after %v", n, out.Wake, in.Now)
 	}
-	if r, t := claimedResources(in.World, out.Claims), s.cfg.Node; r.CPUs > t.CPUs*plan.CPUOvercommit || r.Memory > t.Memory || r.Disk > t.Disk {
+	if r, t := claimedResources(in.World, out.Claims), s.cfg.Node; r.CPUs > t.CPUs*world.CPUOvercommit || r.Memory > t.Memory || r.Disk > t.Disk {
 		s.reportBroken(PromisesFit, "%v: reserves %+v, but has only %+v", n, r, t)
 	}
 	held := map[plan.Slot]bool{}
@@ -173,7 +174,7 @@ func (n *node) viewIdentity() slotInView {
 	return slotInView{state: binary.LittleEndian.Uint64(n.shared.print[:]), dead: binary.BigEndian.Uint64(h.Sum(nil))}
 }
 
-func (s *Sim) countTakeover(n *node, w plan.World, cl crdt.Claim) {
+func (s *Sim) countTakeover(n *node, w world.World, cl crdt.Claim) {
 	s.countUsurpation(n, cl)
 	over, wrong := false, false
 	for _, o := range w.Claims[cl.Instance] {

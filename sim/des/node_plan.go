@@ -13,6 +13,7 @@ import (
 	"github.com/formthefog/formation/crdt/lease/leasing"
 	"github.com/formthefog/formation/crdt/nodelabel"
 	"github.com/formthefog/formation/crdt/place/plan"
+	"github.com/formthefog/formation/crdt/place/plan/world"
 	"github.com/formthefog/formation/crdt/stmt"
 )
 
@@ -20,12 +21,12 @@ import (
 type planInputs struct {
 	state, dead, host, seen, leases uint64
 	ready                           bool
-	digest                          plan.InputDigest // digest of the state that concerns the node; zero if unknown
+	digest                          world.Digest // digest of the state that concerns the node; zero if unknown
 }
 
 // isEquivalent reports whether k and o differ in nothing that concerns the node.
 func (k planInputs) isEquivalent(o planInputs) bool {
-	if k.digest != (plan.InputDigest{}) {
+	if k.digest != (world.Digest{}) {
 		o.state = k.state
 	}
 	return k == o
@@ -125,7 +126,7 @@ func (n *node) currentInputs(in *plan.Input) planInputs {
 }
 
 // updateInterest records now as the last inputs, and updates the nodes that the detector watches.
-func (n *node) updateInterest(w plan.World, now planInputs) {
+func (n *node) updateInterest(w world.World, now planInputs) {
 	if r := n.currentView().roster; r != n.roster {
 		n.roster, n.isDetectorStale = r, true
 	}
@@ -135,7 +136,7 @@ func (n *node) updateInterest(w plan.World, now planInputs) {
 	if now.isEquivalent(watched) {
 		return
 	}
-	if interest := plan.Interest(w, n.key); !slices.Equal(interest, n.interest) {
+	if interest := world.Interest(w, n.key); !slices.Equal(interest, n.interest) {
 		n.interest, n.isDetectorStale = interest, true
 	}
 }

@@ -9,7 +9,7 @@ import (
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/place"
-	"github.com/formthefog/formation/crdt/place/plan"
+	"github.com/formthefog/formation/crdt/place/plan/world"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/sim/chance"
 )
@@ -17,11 +17,11 @@ import (
 // worldView is the planning input from one View. All nodes with that state share it.
 type worldView struct {
 	view    *crdt.View
-	world   plan.World
+	world   world.World
 	roster  *roster
 	alien   map[stmt.Key]bool // nodes with claims on instances that the view lacks
 	voters  []stmt.Key        // of all instances
-	indexed map[uint64]plan.World
+	indexed map[uint64]world.World
 	before  *worldView // of this state's previous version, or nil
 }
 
@@ -74,12 +74,12 @@ func sameNode(a, b crdt.Node) bool {
 
 // indexedWorld returns the World for nodes that have confirmed these nodes dead. print identifies
 // that set, so the index is built once for all of them.
-func (w *worldView) indexedWorld(ranks *plan.Ranks, dead map[stmt.Key]time.Duration, print uint64) plan.World {
+func (w *worldView) indexedWorld(ranks *world.Ranks, dead map[stmt.Key]time.Duration, print uint64) world.World {
 	b, made := w.indexed[print]
 	if !made {
 		b = w.world
 		b.Ranks, b.Dead = ranks, maps.Clone(dead)
-		var before plan.World
+		var before world.World
 		if w.before != nil {
 			before = w.before.indexed[print]
 		}
@@ -113,7 +113,7 @@ func (s *Sim) viewOf(h *sharedState) *worldView {
 		return h.world
 	}
 	v := h.state.View()
-	w := &worldView{view: v, world: plan.WorldOf(v, stmt.Key{}, nil), alien: map[stmt.Key]bool{}, indexed: map[uint64]plan.World{}}
+	w := &worldView{view: v, world: world.Of(v, stmt.Key{}, nil), alien: map[stmt.Key]bool{}, indexed: map[uint64]world.World{}}
 	nodes := s.nodeListOf(v.Nodes())
 	w.world.Nodes, w.world.Stamped, w.roster = nodes.of, true, nodes.roster
 	for _, c := range v.Unlisted() {
@@ -138,22 +138,22 @@ func (s *Sim) viewOf(h *sharedState) *worldView {
 	return w
 }
 
-func (n *node) planWorld() plan.World {
+func (n *node) planWorld() world.World {
 	w := n.currentView()
 	switch {
 	case w.alien[n.key]:
-		return n.withProbeResults(plan.WorldOf(w.view, n.key, n.dead))
+		return n.withProbeResults(world.Of(w.view, n.key, n.dead))
 	case n.sim.cfg.Mutant == NoVoters: // its dead set differs from the node's
 		return n.withProbeResults(w.world)
 	}
 	return n.withProbeResults(w.indexedWorld(&n.sim.ranks, n.dead, n.deadPrint()))
 }
 
-func (n *node) unindexedWorld() plan.World {
-	return n.withProbeResults(plan.WorldOf(n.currentView().view, n.key, n.dead))
+func (n *node) unindexedWorld() world.World {
+	return n.withProbeResults(world.Of(n.currentView().view, n.key, n.dead))
 }
 
-func (n *node) withProbeResults(w plan.World) plan.World {
+func (n *node) withProbeResults(w world.World) world.World {
 	w.Ranks = &n.sim.ranks // shared; it is only a cache
 	w.Dead = n.dead
 	if voters := n.currentView().voters; len(voters) > 0 {
@@ -169,7 +169,7 @@ func (n *node) withProbeResults(w plan.World) plan.World {
 	return w
 }
 
-func claimedResources(w plan.World, claims []crdt.Claim) crdt.Resources {
+func claimedResources(w world.World, claims []crdt.Claim) crdt.Resources {
 	var sum crdt.Resources
 	for _, c := range claims {
 		i, ok := slices.BinarySearchFunc(w.Instances, c.Instance, func(s appspec.Spec, id string) int { return cmp.Compare(s.ID, id) })

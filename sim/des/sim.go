@@ -8,7 +8,7 @@ import (
 
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/live"
-	"github.com/formthefog/formation/crdt/place/plan"
+	"github.com/formthefog/formation/crdt/place/plan/world"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/sim/chance"
 	"github.com/formthefog/formation/sim/gossip"
@@ -93,7 +93,7 @@ type Sim struct {
 	acked        []stmt.Verified
 	submissions  []*submission
 	lastCopy     *diskCopy // the last copy
-	ranks        plan.Ranks
+	ranks        world.Ranks
 	nodeLists    []nodeList
 	checks       checks
 	hasContracts bool     // some instance has a contract other than keep

@@ -1,4 +1,4 @@
-package plan
+package plan_test
 
 import (
 	"crypto/sha256"
@@ -11,48 +11,21 @@ import (
 	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/nodelabel"
 	"github.com/formthefog/formation/crdt/place"
+	"github.com/formthefog/formation/crdt/place/plan"
+	"github.com/formthefog/formation/crdt/place/plan/internal/plantest"
+	"github.com/formthefog/formation/crdt/place/plan/world"
 	"github.com/formthefog/formation/crdt/stmt"
 )
-
-// settledFleet returns a swarm in which each instance has three replicas on its best-ranked nodes.
-func settledFleet(nodes, instances int) World {
-	w := World{
-		Claims: map[string][]crdt.Claim{}, Dead: map[stmt.Key]time.Duration{},
-		MayRun: func(*appspec.Spec, stmt.Key) bool { return true },
-	}
-	for i := range nodes {
-		w.Nodes = append(w.Nodes, crdt.Node{
-			Key: stmt.Key{byte(i >> 8), byte(i), 1}, Total: crdt.Resources{CPUs: 32, Memory: 256 << 30, Disk: 4 << 40},
-		})
-	}
-	w.Ranks = &Ranks{}
-	for i := range instances {
-		s := appspec.Spec{
-			ID: fmt.Sprintf("i%05d", i), Generation: 1,
-			Name: "web", Replicas: 3,
-			Pack: fmt.Sprintf("p%d", i), VCPU: 1, MemoryBytes: 512 << 20, DiskBytes: 5 << 30,
-			Phase: appspec.PhaseRunning,
-		}
-		w.Instances = append(w.Instances, s)
-		for slot, at := range firstN(w.rankedNodes(&s, w.isAvailable), 3) {
-			w.Claims[s.ID] = append(w.Claims[s.ID], crdt.Claim{
-				Node: w.Nodes[at].Key, Instance: s.ID, Slot: slot, Generation: 1, Phase: crdt.ClaimRunning, Ready: true,
-				Pack: s.Pack, SpecGeneration: 1, StartedAt: 1,
-			})
-		}
-	}
-	return w
-}
 
 // BenchmarkLook measures one plan of a node among 1,000 with 2,000 instances: with cached rankings,
 // after a death, after a node changed, and without any cache.
 func BenchmarkLook(b *testing.B) {
-	w := settledFleet(1000, 2000)
+	w := plantest.SettledFleet(1000, 2000)
 	self := w.Nodes[500].Key
-	in := Input{Now: time.Hour, Self: self, World: w}
+	in := plan.Input{Now: time.Hour, Self: self, World: w}
 	look := func() {
-		Interest(in.World, self)
-		in.Timers = Plan(in).Timers
+		world.Interest(in.World, self)
+		in.Timers = plan.Plan(in).Timers
 	}
 	look() // the packs' holders are ranked too
 	b.Run("settled", func(b *testing.B) {
@@ -78,7 +51,7 @@ func BenchmarkLook(b *testing.B) {
 	})
 	b.Run("a start", func(b *testing.B) {
 		for b.Loop() {
-			in.World.Ranks = &Ranks{}
+			in.World.Ranks = &world.Ranks{}
 			look()
 		}
 	})
@@ -86,15 +59,15 @@ func BenchmarkLook(b *testing.B) {
 
 // largeWorld is n nodes in 20 racks and m instances of two replicas, each where
 // the ranking wants it and ready.
-func largeWorld(n, m int) World {
-	w := World{Claims: map[string][]crdt.Claim{}, Dead: map[stmt.Key]time.Duration{}, MayRun: func(*appspec.Spec, stmt.Key) bool { return true }}
+func largeWorld(n, m int) world.World {
+	w := world.World{Claims: map[string][]crdt.Claim{}, Dead: map[stmt.Key]time.Duration{}, MayRun: func(*appspec.Spec, stmt.Key) bool { return true }}
 	for i := range n {
 		w.Nodes = append(w.Nodes, crdt.Node{
 			Key: stmt.Key{byte(i >> 8), byte(i), 1}, Total: crdt.Resources{CPUs: 64, Memory: 256 << 30, Disk: 4 << 40},
 			Labels: map[string]string{place.DomainLabel: fmt.Sprint("rack-", i%20), nodelabel.Accept: "any"},
 		})
 	}
-	w.Ranks = &Ranks{}
+	w.Ranks = &world.Ranks{}
 	for i := range m {
 		sum := sha256.Sum256(fmt.Append(nil, i))
 		s := appspec.Spec{
@@ -104,7 +77,7 @@ func largeWorld(n, m int) World {
 			Phase: appspec.PhaseRunning,
 		}
 		w.Instances = append(w.Instances, s)
-		for slot, at := range firstN(w.rankedNodes(&s, w.isAvailable), 2) {
+		for slot, at := range plantest.BestNodes(w, &s, 2) {
 			w.Claims[s.ID] = append(w.Claims[s.ID], crdt.Claim{
 				Node: w.Nodes[at].Key, Instance: s.ID, Owner: s.Owner, Slot: slot, Generation: 1, SpecGeneration: 1,
 				Phase: crdt.ClaimRunning, Ready: true, Pack: s.Pack, StartedAt: 1,
@@ -118,23 +91,23 @@ func largeWorld(n, m int) World {
 // the first one, the next ones, and those while a rack of 50 nodes is dead.
 func BenchmarkPlan(b *testing.B) {
 	w := largeWorld(1000, 2000)
-	in := Input{Now: time.Hour, Self: w.Nodes[7].Key, World: w}
+	in := plan.Input{Now: time.Hour, Self: w.Nodes[7].Key, World: w}
 	b.Run("first", func(b *testing.B) {
 		for b.Loop() {
-			in.World.Ranks = &Ranks{}
-			Plan(in)
+			in.World.Ranks = &world.Ranks{}
+			plan.Plan(in)
 		}
 	})
 	in.World.Ranks = w.Ranks
-	Plan(in)
+	plan.Plan(in)
 	b.Run("next", func(b *testing.B) {
 		for b.Loop() {
-			Plan(in)
+			plan.Plan(in)
 		}
 	})
 	b.Run("interest", func(b *testing.B) {
 		for b.Loop() {
-			Interest(in.World, in.Self)
+			world.Interest(in.World, in.Self)
 		}
 	})
 	b.Run("rack-dead", func(b *testing.B) {
@@ -144,7 +117,7 @@ func BenchmarkPlan(b *testing.B) {
 			dead.World.Dead[w.Nodes[i].Key] = time.Hour - time.Second
 		}
 		for b.Loop() {
-			Plan(dead)
+			plan.Plan(dead)
 		}
 	})
 	b.Run("node-changed", func(b *testing.B) {
@@ -152,7 +125,7 @@ func BenchmarkPlan(b *testing.B) {
 			changed := in
 			changed.World.Nodes = append([]crdt.Node{}, w.Nodes...)
 			changed.World.Nodes[500].Total.Memory = uint64(128+i%2) << 30
-			Plan(changed)
+			plan.Plan(changed)
 		}
 	})
 }

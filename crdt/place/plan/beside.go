@@ -7,6 +7,8 @@ import (
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/place"
+	"github.com/formthefog/formation/crdt/place/plan/internal/wording"
+	"github.com/formthefog/formation/crdt/place/plan/world"
 	"github.com/formthefog/formation/internal/codes"
 )
 
@@ -40,7 +42,7 @@ func (p *planner) planBeside(s *appspec.Spec, claims []crdt.Claim, c crdt.Claim,
 	case next.Ready, begun && c.Release.Trial == 0 && p.failureOf(s, c, next, DefaultBesideLimit) != "":
 		setReason(&c, codes.Switching, reasonSwitches)
 	default:
-		setReason(&c, codes.StartsBeside, reasonStartsBeside+withSeparator(": ", next.Reason))
+		setReason(&c, codes.StartsBeside, reasonStartsBeside+wording.WithSeparator(": ", next.Reason))
 		old := unchangedVM(c, vm, true)
 		old.Next = &want
 		p.out.Claims, p.out.VMs = append(p.out.Claims, c), append(p.out.VMs, old)
@@ -61,7 +63,7 @@ func (p *planner) tryBeside(s *appspec.Spec, claims []crdt.Claim, c crdt.Claim, 
 	switch {
 	case !p.MayStartBeside || p.self == nil || !vm.Ready || vm.Why.Code == codes.Completed:
 		return false
-	case hasVolumes(s) || vm.HasVolumes: // they would share a disk
+	case world.HasVolumes(s) || vm.HasVolumes: // they would share a disk
 		return false
 	case s.HasCopies() != p.IsCopied(s, c.Slot) || s.HasCopies() && vm.Incarnation != appspec.Incarnation(s, s.Pack): // see release_copies.go
 		return false
@@ -69,7 +71,7 @@ func (p *planner) tryBeside(s *appspec.Spec, claims []crdt.Claim, c crdt.Claim, 
 		return false
 	case s.Partition == appspec.PartitionFence || vm.Leased || len(s.HeldFor) > 0 || c.AwaitsRestore(s):
 		return false
-	case slices.ContainsFunc(claims, func(o crdt.Claim) bool { return o.Slot != c.Slot && o.Ready && !p.World.isDead(o.Node) }):
+	case slices.ContainsFunc(claims, func(o crdt.Claim) bool { return o.Slot != c.Slot && o.Ready && !p.World.IsDead(o.Node) }):
 		return false // another replica serves meanwhile
 	}
 	id, need := nextID(appspec.VMID(c.Instance, c.Slot)), place.Room(*s)
@@ -79,7 +81,7 @@ func (p *planner) tryBeside(s *appspec.Spec, claims []crdt.Claim, c crdt.Claim, 
 		if s.Sleeps() { // vm.Size is only its share
 			both.VCPU, both.MemoryBytes = 2*need.CPUs, 2*place.Need(*s).Memory
 		}
-		if !p.World.fitsQuota(&both) {
+		if !p.World.FitsQuota(&both) {
 			return false
 		}
 	}

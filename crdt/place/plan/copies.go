@@ -9,6 +9,7 @@ import (
 
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/appspec"
+	"github.com/formthefog/formation/crdt/place/plan/world"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/internal/codes"
 	"github.com/formthefog/formation/internal/lists"
@@ -111,10 +112,10 @@ type copyPlanner struct {
 	*planner
 	Slot
 	spec     *appspec.Spec
-	claims   []crdt.Claim // on the instance
-	data     copiedSlot   // with this node's present part
-	status   CopyStatus   // zero if the node is no member
-	claim    crdt.Claim   // as published; see hasClaim
+	claims   []crdt.Claim     // on the instance
+	data     world.CopiedSlot // with this node's present part
+	status   CopyStatus       // zero if the node is no member
+	claim    crdt.Claim       // as published; see hasClaim
 	hasClaim bool
 	before   *crdt.Copy // as published; empty if there was none
 
@@ -155,8 +156,8 @@ func (p *planner) copyPlannerFor(s *appspec.Spec, slot int) *copyPlanner {
 	if cp.part != nil {
 		parts = append(parts, own)
 	}
-	cp.data = summarizeParts(parts, cp.claims, slot)
-	if cp.want.Origin = cp.data.origin; !cp.isMember() && !cp.data.exists() {
+	cp.data = world.SummarizeParts(parts, cp.claims, slot)
+	if cp.want.Origin = cp.data.Origin; !cp.isMember() && !cp.data.Exists() {
 		cp.part = nil
 	}
 	return cp
@@ -213,17 +214,17 @@ func (p *planner) copyPlannersFor(s *appspec.Spec, own []crdt.Claim) []*copyPlan
 // slots. kept is true if this node runs one of the copied slots, or tries to take one over.
 func (p *planner) planCopiedSlots(copied []*copyPlanner, own []crdt.Claim) (others []crdt.Claim, kept bool) {
 	for _, cp := range copied {
-		if !cp.data.exists() {
+		if !cp.data.Exists() {
 			continue
 		} else if cp.Slot.Slot >= cp.spec.Replicas {
 			cp.planScaledAway()
 			continue
 		}
 		own = slices.DeleteFunc(own, func(c crdt.Claim) bool { return c.Slot == cp.Slot.Slot })
-		switch isHolder := cp.data.holder == p.Self && cp.part != nil && cp.part.Origin == cp.data.origin; {
-		case !cp.spec.HasCopies() && p.World.isAbandoned(cp.data): // the owner lets the slot start anew
+		switch isHolder := cp.data.Holder == p.Self && cp.part != nil && cp.part.Origin == cp.data.Origin; {
+		case !cp.spec.HasCopies() && p.World.IsAbandoned(cp.data): // the owner lets the slot start anew
 			cp.want.Deleted = true
-		case !cp.status.Whole && p.World.isGivenUp(cp.spec, cp.data): // a node without a usable copy may then claim the slot
+		case !cp.status.Whole && p.World.IsGivenUp(cp.spec, cp.data): // a node without a usable copy may then claim the slot
 			cp.want.Deleted = true
 		case isHolder && cp.hasClaim && cp.endsCopying():
 			cp.claim.Generation, cp.part = cp.nextGeneration(), nil
@@ -249,19 +250,19 @@ const scaledAwayRetention = 7 * 24 * time.Hour
 // planScaledAway lets a slot's holder end the copying in time, as if the owner had turned copies off. The holder keeps
 // the data, and without a holder every copy stays. So the slot returns with its data.
 func (p *copyPlanner) planScaledAway() {
-	if p.isMember() && p.data.holder == p.Self && p.status.Whole && p.hasLasted(CopyTimer{Slot: p.Slot, Kind: timerScaledAway}, scaledAwayRetention) {
+	if p.isMember() && p.data.Holder == p.Self && p.status.Whole && p.hasLasted(CopyTimer{Slot: p.Slot, Kind: timerScaledAway}, scaledAwayRetention) {
 		p.want.Off, p.want.Mode, p.want.Hold, p.want.Voters = true, "", true, []stmt.Key{p.Self}
 	}
 }
 
 func (p *copyPlanner) hasOtherCopy() bool {
-	return slices.ContainsFunc(p.data.parts, func(c crdt.Claim) bool { return c.Node != p.Self && c.Copy.Whole })
+	return slices.ContainsFunc(p.data.Parts, func(c crdt.Claim) bool { return c.Node != p.Self && c.Copy.Whole })
 }
 
 // nextGeneration returns a generation above all claims and parts of the slot. It is odd, like that
 // of every claim that has the data; see takeback.go.
 func (p *copyPlanner) nextGeneration() uint64 {
-	highest := p.data.generation
+	highest := p.data.Generation
 	for _, c := range p.claims {
 		if c.Slot == p.Slot.Slot {
 			highest = max(highest, c.Generation)
@@ -296,7 +297,7 @@ func (p *copyPlanner) awaitRestore() {
 
 // yieldClaim gives up any claim on a slot whose record names another node.
 func (p *copyPlanner) yieldClaim() {
-	d := Decision{Other: p.data.holder, Reason: fmt.Sprintf(reasonTakenOver, p.World.nodeName(p.data.holder))}
+	d := Decision{Other: p.data.Holder, Reason: fmt.Sprintf(reasonTakenOver, p.World.NodeName(p.data.Holder))}
 	if p.before.Handover != 0 {
 		d.Change, d.Reason = HandedOver, ""
 	}
@@ -309,7 +310,7 @@ func (p *copyPlanner) giveUpClaim(d Decision) {
 	}
 	d.Slot = p.Slot
 	p.recordReason(d)
-	p.releaseClaim(p.claim, codes.Released, cmp.Or(d.Reason, fmt.Sprintf(reasonTakenOver, p.World.nodeName(p.data.holder))))
+	p.releaseClaim(p.claim, codes.Released, cmp.Or(d.Reason, fmt.Sprintf(reasonTakenOver, p.World.NodeName(p.data.Holder))))
 }
 
 // finishCopies completes the plan of an instance: it adds this node's parts to the claims from
@@ -327,7 +328,7 @@ func (p *planner) finishCopies(s *appspec.Spec, copied []*copyPlanner, firstClai
 	}
 	for _, cp := range copied {
 		at := slices.IndexFunc(claims, func(c crdt.Claim) bool { return c.Slot == cp.Slot.Slot })
-		if cp.isMember() && !cp.data.exists() {
+		if cp.isMember() && !cp.data.Exists() {
 			cp.planOutdatedPart(claims, at)
 		}
 		switch {
@@ -357,7 +358,7 @@ func (p *planner) mayFound(s *appspec.Spec, c *crdt.Claim) bool {
 	want := p.out.VMs[at]
 	vm, exists := p.VMs[id]
 	if !want.Copied {
-		return (s.Phase == appspec.PhaseStopped || isRefused(*c)) && vm.Phase == VMStopped
+		return (s.Phase == appspec.PhaseStopped || world.IsRefused(*c)) && vm.Phase == VMStopped
 	}
 	return !exists || vm.Phase == VMStopped || vm.Why.Code == codes.AwaitsCopy || vm.Restart == want.Restart
 }
@@ -369,7 +370,7 @@ func (p *copyPlanner) planOutdatedPart(claims []crdt.Claim, at int) {
 		return // the former holder tells this node to drop its copy
 	}
 	p.want.Hold = p.status.Holder == p.Self
-	if h := p.World.slotHolders(p.spec, p.claims, p.Slot.Slot); len(h) > 0 && h[0].Node == p.Self { // the later claim's node is away
+	if h := p.World.SlotHolders(p.spec, p.claims, p.Slot.Slot); len(h) > 0 && h[0].Node == p.Self { // the later claim's node is away
 		claims[at].Generation = p.nextGeneration()
 	}
 	p.part.Generation = max(p.part.Generation, claims[at].Generation)
@@ -416,10 +417,10 @@ func (s Slot) Compare(o Slot) int {
 // ownInstances yields the positions of the instances that this node must examine, ascending. The
 // index does not know of parts that the node has yet to publish.
 func (p *planner) ownInstances() func(func(int) bool) {
-	return p.World.relevantInstances(p.Self, sortedKeys(p.memberOf)...)
+	return p.World.RelevantInstances(p.Self, sortedKeys(p.memberOf)...)
 }
 
-// IsCopied is World.isCopied, and also counts a part that this node has yet to publish.
+// IsCopied is World.IsCopied, and also counts a part that this node has yet to publish.
 func (p *planner) IsCopied(s *appspec.Spec, slot int) bool {
-	return p.World.isCopied(s, slot) || p.Copies[Slot{s.ID, slot}].Origin != 0
+	return p.World.IsCopied(s, slot) || p.Copies[Slot{s.ID, slot}].Origin != 0
 }

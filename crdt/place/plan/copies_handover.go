@@ -8,6 +8,8 @@ import (
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/nodelabel"
+	"github.com/formthefog/formation/crdt/place/plan/internal/wording"
+	"github.com/formthefog/formation/crdt/place/plan/world"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/internal/codes"
 )
@@ -57,9 +59,9 @@ func (p *copyPlanner) planHandover(c *crdt.Claim) handover {
 			c.Move, ordered, move = crdt.MoveResult{ID: move.ID, Failed: why}, false, appspec.Move{}
 		}
 	}
-	if p.World.isUnwritable(p.Self) { // a standby takes over as from a dead node, if it can
+	if p.World.IsUnwritable(p.Self) { // a standby takes over as from a dead node, if it can
 		if copies, _ := p.World.CopiesOf(s, c.Slot, 0); ordered && !copies.Automatic {
-			c.Move = crdt.MoveResult{ID: move.ID, Failed: p.World.nodeName(p.Self) + " " + p.World.whyOut(p.Self)}
+			c.Move = crdt.MoveResult{ID: move.ID, Failed: p.World.NodeName(p.Self) + " " + p.World.WhyOut(p.Self)}
 		}
 		return handover{}
 	}
@@ -67,7 +69,7 @@ func (p *copyPlanner) planHandover(c *crdt.Claim) handover {
 	if !s.HasCopies() || p.self == nil {
 		return handover{}
 	}
-	mustLeave := ordered || failed || p.self.Draining || p.leavesWithHost(s) || p.World.isExcluded(s, p.self)
+	mustLeave := ordered || failed || p.self.Draining || p.leavesWithHost(s) || p.World.IsExcluded(s, p.self)
 	if !mustLeave && p.Sheds != appspec.VMID(s.ID, c.Slot) {
 		return handover{}
 	}
@@ -111,7 +113,7 @@ func (p *copyPlanner) planHandover(c *crdt.Claim) handover {
 func (p *copyPlanner) leaveAtOnce(why cause) handover {
 	h := handover{prohibition: why}
 	p.want.Off = false
-	for _, k := range p.World.takeoverTurns(p.spec, p.data, p.UsedBy) {
+	for _, k := range p.World.TakeoverTurns(p.spec, p.data, p.UsedBy) {
 		if k != p.Self {
 			p.want.HandTo, h.target, h.step = k, k, p.stoppingStep(k)
 			break
@@ -122,7 +124,7 @@ func (p *copyPlanner) leaveAtOnce(why cause) handover {
 
 // stoppingStep returns the step of a holder that consents to a takeover by target.
 func (p *copyPlanner) stoppingStep(target stmt.Key) crdt.Handover {
-	if p.status.Released && p.before.Handover != 0 && targetOf(p.before) == target {
+	if p.status.Released && p.before.Handover != 0 && world.TargetOf(p.before) == target {
 		return crdt.HandoverReleased
 	}
 	return crdt.HandoverStopping
@@ -135,7 +137,7 @@ func (p *copyPlanner) hasFailedHere(c crdt.Claim) bool {
 	case p.before.Handover != 0: // the claim shows the VM as stopped
 		return p.part.FailedAt != 0
 	case c.Why().Code == codes.LacksDisk && c.SpecGeneration == p.spec.Generation: // it goes on until it meets that disk
-	case c.Phase != crdt.ClaimFailed || isOutdatedFailure(p.spec, c):
+	case c.Phase != crdt.ClaimFailed || world.IsOutdatedFailure(p.spec, c):
 		p.part.FailedAt = 0
 		return false
 	}
@@ -149,12 +151,12 @@ func (p *copyPlanner) chooseTarget(move appspec.Move, ordered bool, suits func(s
 	s := p.spec
 	if !move.To.IsZero() {
 		// A former holder that has just returned gives its claim up in a moment. Until then it is not prepared.
-		isBack := p.before.Handover == 0 && !p.World.isOut(move.To) &&
+		isBack := p.before.Handover == 0 && !p.World.IsOut(move.To) &&
 			slices.ContainsFunc(p.claims, func(c crdt.Claim) bool {
 				return c.Node == move.To && c.Slot == p.Slot.Slot && c.Phase != crdt.ClaimFailed
 			})
 		if why := p.targetRefusal(s, p.data, move.To); why != "" && !isBack {
-			return target, p.World.nodeName(move.To) + " " + why
+			return target, p.World.NodeName(move.To) + " " + why
 		}
 		return move.To, ""
 	}
@@ -162,13 +164,13 @@ func (p *copyPlanner) chooseTarget(move appspec.Move, ordered bool, suits func(s
 		_, gaveUp := p.out.Timers.Copies[CopyTimer{p.Slot, timerGaveUp, k}]
 		return k != p.Self && (ordered || !gaveUp) && suits(k) && p.targetRefusal(s, p.data, k) == ""
 	}
-	if target = targetOf(p.before); able(target) {
+	if target = world.TargetOf(p.before); able(target) {
 		return target, ""
 	}
 	if p.before.Handover != 0 { // do not stay down for another try
-		return target, p.World.nodeName(target) + " " + p.targetRefusal(s, p.data, target)
+		return target, p.World.NodeName(target) + " " + p.targetRefusal(s, p.data, target)
 	}
-	for _, k := range p.World.takeoverTurns(s, p.data, p.UsedBy) {
+	for _, k := range p.World.TakeoverTurns(s, p.data, p.UsedBy) {
 		if able(k) {
 			return k, ""
 		}
@@ -181,18 +183,18 @@ func (p *copyPlanner) chooseTarget(move appspec.Move, ordered bool, suits func(s
 
 // targetRefusal explains why a replica cannot move to a node. The text follows the node's name, and is
 // empty if the replica can. d is zero for a replica without copies.
-func (p *planner) targetRefusal(s *appspec.Spec, d copiedSlot, k stmt.Key) string {
-	if why := p.World.takeoverRefusal(s, d, k, p.UsedBy(k)); why != "" {
+func (p *planner) targetRefusal(s *appspec.Spec, d world.CopiedSlot, k stmt.Key) string {
+	if why := p.World.TakeoverRefusal(s, d, k, p.UsedBy(k)); why != "" {
 		return why
 	}
-	switch n := p.World.nodeRecord(k); {
+	switch n := p.World.NodeRecord(k); {
 	case n.Draining:
 		return "is draining"
 	case n.Labels[nodelabel.Leaving] == nodelabel.LeavingNow:
 		return "is shutting down"
 	case nodelabel.IsShortOfMemory(n.Labels):
 		return "is short of memory"
-	case d.partOf(k).FailedAt >= max(s.Generation, 1):
+	case d.PartOf(k).FailedAt >= max(s.Generation, 1):
 		return "has failed to run it"
 	}
 	return ""
@@ -201,20 +203,20 @@ func (p *planner) targetRefusal(s *appspec.Spec, d copiedSlot, k stmt.Key) strin
 // nextHandoverStep returns the step of a move to target, or why the move has failed. Unless the owner
 // has ordered the move, a node stops one replica at a time.
 func (p *copyPlanner) nextHandoverStep(target stmt.Key, ordered bool) (step crdt.Handover, failure string) {
-	name := p.World.nodeName(target)
-	if p.before.Handover == crdt.HandoverLive && targetOf(p.before) == target {
+	name := p.World.NodeName(target)
+	if p.before.Handover == crdt.HandoverLive && world.TargetOf(p.before) == target {
 		return p.nextLiveStep(target)
 	}
-	if p.before.Handover != 0 && targetOf(p.before) == target {
+	if p.before.Handover != 0 && world.TargetOf(p.before) == target {
 		p.part.Restarts = p.before.Restarts
 		vm, exists := p.VMs[appspec.VMID(p.Instance, p.Slot.Slot)]
 		if (!exists || vm.Phase == VMStopped) && p.hasLasted(CopyTimer{p.Slot, timerReleased, target}, handoverLimit) {
-			return 0, fmt.Sprintf("%s did not take over within %s%s", name, FormatDuration(handoverLimit), withSeparator(": ", p.data.partOf(target).Waits))
+			return 0, fmt.Sprintf("%s did not take over within %s%s", name, FormatDuration(handoverLimit), wording.WithSeparator(": ", p.data.PartOf(target).Waits))
 		}
 		return p.stoppingStep(target), ""
 	}
 	p.want.Target = target
-	peer := peerIn(p.status.Peers, target)
+	peer := world.PeerIn(p.status.Peers, target)
 	// A host that shuts down cannot wait. It keeps the checkpoints, as does a node that gives up below.
 	if peer.State == crdt.CopyInStep && slices.Contains(p.status.LackCheckpoints, target) && !p.leavesWithHost(p.spec) {
 		if peer.Problem == "" || !p.hasLasted(CopyTimer{p.Slot, timerUncopied, target}, checkpointsLimit) {
@@ -226,7 +228,7 @@ func (p *copyPlanner) nextHandoverStep(target stmt.Key, ordered bool) (step crdt
 	}
 	switch {
 	case peer.State == crdt.CopyCatchingUp:
-	case p.status.Holds && peer.State == crdt.CopyInStep && p.data.partOf(target).Prepared >= max(p.spec.Generation, 1):
+	case p.status.Holds && peer.State == crdt.CopyInStep && p.data.PartOf(target).Prepared >= max(p.spec.Generation, 1):
 		if ordered || p.part.Parked || !p.isHandingOver {
 			return p.firstHandoverStep(ordered), ""
 		}
@@ -234,7 +236,7 @@ func (p *copyPlanner) nextHandoverStep(target stmt.Key, ordered bool) (step crdt
 	case peer.State == crdt.CopyInStep:
 		return 0, name + " did not get the pack, the secrets or room in time"
 	default:
-		return 0, name + " did not get a copy of the data" + withSeparator(": ", peer.Problem)
+		return 0, name + " did not get a copy of the data" + wording.WithSeparator(": ", peer.Problem)
 	}
 	return 0, ""
 }

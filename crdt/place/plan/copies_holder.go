@@ -10,6 +10,7 @@ import (
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/place"
+	"github.com/formthefog/formation/crdt/place/plan/world"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/internal/codes"
 )
@@ -19,15 +20,15 @@ import (
 // tells whether it keeps this one.
 func (p *copyPlanner) planHolder(kept bool) bool {
 	s, c := p.spec, p.claim
-	over := p.survey.excessOf(s, p.Slot.Slot)
+	over := p.survey.ExcessOf(s, p.Slot.Slot)
 	switch {
-	case unsupportedReason(s) != "" && p.hasClaim:
-		p.releaseClaim(c, codes.Unsupported, unsupportedReason(s))
+	case world.UnsupportedReason(s) != "" && p.hasClaim:
+		p.releaseClaim(c, codes.Unsupported, world.UnsupportedReason(s))
 		return false
-	case over.stops() && p.hasClaim:
-		p.releaseClaim(c, codes.OverQuota, over.why)
+	case over.Stops() && p.hasClaim:
+		p.releaseClaim(c, codes.OverQuota, over.Why)
 		return false
-	case unsupportedReason(s) != "", over.stops():
+	case world.UnsupportedReason(s) != "", over.Stops():
 		return false
 	case !p.hasClaim:
 		c = p.claimTakenOver()
@@ -36,7 +37,7 @@ func (p *copyPlanner) planHolder(kept bool) bool {
 	}
 	p.want.Hold, p.want.Override = true, p.orderOfHolder(c)
 	_, hasVM := p.VMs[appspec.VMID(c.Instance, c.Slot)]
-	p.part.Parked = (!hasVM || p.before.Parked) && !kept && !p.runsOtherSlot() && place.OutOfBounds(*s) == "" && !over.change && p.tryReserve(s, c) != ""
+	p.part.Parked = (!hasVM || p.before.Parked) && !kept && !p.runsOtherSlot() && place.OutOfBounds(*s) == "" && !over.Change && p.tryReserve(s, c) != ""
 	h := p.planHandover(&c)
 	p.chooseMembers(h.target)
 	kept = p.planHolderVM(c, h, kept)
@@ -60,7 +61,7 @@ func (p *copyPlanner) claimTakenOver() crdt.Claim {
 
 // reserveRoom counts the replica of a copied slot in this node's usage. Its disk counts already.
 func (p *copyPlanner) reserveRoom() {
-	need := keptRoom(p.spec)
+	need := world.KeptRoom(p.spec)
 	if p.status.HasCopy {
 		need.Disk = 0
 	}
@@ -73,9 +74,9 @@ func (p *copyPlanner) planHolderVM(c crdt.Claim, h handover, kept bool) bool {
 	s, id := p.spec, appspec.VMID(c.Instance, c.Slot)
 	vm, exists := p.VMs[id]
 	first, firstVM, refusal := len(p.out.Claims), len(p.out.VMs), place.OutOfBounds(*s)
-	if over := p.survey.excessOf(s, c.Slot); over.change {
-		refusal = over.why
-		if smallerFallback(s) != nil {
+	if over := p.survey.ExcessOf(s, c.Slot); over.Change {
+		refusal = over.Why
+		if world.SmallerFallback(s) != nil {
 			p.markUndone(s, &c, refusal)
 		}
 	}
@@ -113,12 +114,12 @@ func (p *copyPlanner) planHolderVM(c crdt.Claim, h handover, kept bool) bool {
 	case h.isForbidden() && h.target.IsZero():
 		setReason(o, codes.NoNode, reasonForbidden+reasonNoSuccessor)
 	case h.step != 0:
-		setReason(o, codes.Moving, fmt.Sprintf(reasonMoves, p.World.nodeName(h.target)))
+		setReason(o, codes.Moving, fmt.Sprintf(reasonMoves, p.World.NodeName(h.target)))
 	case p.part.Parked && h.target.IsZero():
 		setReason(o, codes.NoNode, reasonParked)
 	case !p.part.Parked && (o.Reason != "" || !o.Ready):
 	case !h.target.IsZero():
-		setReason(o, codes.Moving, fmt.Sprintf(reasonMovesLater, p.World.nodeName(h.target)))
+		setReason(o, codes.Moving, fmt.Sprintf(reasonMovesLater, p.World.NodeName(h.target)))
 	case p.self != nil && p.self.Draining:
 		setReason(o, codes.NodeDraining, reasonDraining)
 	}
@@ -159,7 +160,7 @@ func (p *copyPlanner) reportPeers(target stmt.Key) []crdt.CopyPeer {
 	var peers []crdt.CopyPeer
 	add := func(role crdt.CopyRoles, nodes ...stmt.Key) {
 		for _, k := range nodes {
-			if at := indexOfPeer(peers, k); at >= 0 {
+			if at := world.IndexOfPeer(peers, k); at >= 0 {
 				peers[at].Roles |= role
 			} else if k != p.Self && !k.IsZero() {
 				peers = append(peers, crdt.CopyPeer{Node: k, Roles: role})
@@ -181,7 +182,7 @@ func (p *copyPlanner) reportPeers(target stmt.Key) []crdt.CopyPeer {
 	}
 	for i := range peers {
 		if peer := &peers[i]; peer.Is(crdt.WantedStandby | crdt.ListedStandby) {
-			describeStandby(peer, peerIn(p.status.Peers, peer.Node), peerIn(p.before.Peers, peer.Node), isFresh)
+			describeStandby(peer, world.PeerIn(p.status.Peers, peer.Node), world.PeerIn(p.before.Peers, peer.Node), isFresh)
 		}
 	}
 	return peers
@@ -204,16 +205,4 @@ func describeStandby(peer *crdt.CopyPeer, now, before crdt.CopyPeer, isFresh boo
 func roundUp(n uint64) uint64 {
 	shift := max(bits.Len64(n)-4, 0)
 	return (n + 1<<shift - 1) >> shift << shift
-}
-
-func indexOfPeer(peers []crdt.CopyPeer, k stmt.Key) int {
-	return slices.IndexFunc(peers, func(p crdt.CopyPeer) bool { return p.Node == k })
-}
-
-// peerIn returns the zero value for a node that is not among peers.
-func peerIn(peers []crdt.CopyPeer, k stmt.Key) crdt.CopyPeer {
-	if at := indexOfPeer(peers, k); at >= 0 {
-		return peers[at]
-	}
-	return crdt.CopyPeer{}
 }

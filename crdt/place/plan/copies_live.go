@@ -6,6 +6,7 @@ import (
 
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/appspec"
+	"github.com/formthefog/formation/crdt/place/plan/internal/wording"
 	"github.com/formthefog/formation/crdt/stmt"
 )
 
@@ -63,7 +64,7 @@ func (p *copyPlanner) nextLiveStep(target stmt.Key) (step crdt.Handover, failure
 		return crdt.HandoverStopping, "" // the target may have lost the VM, and then boots it
 	case move.Reason != "":
 		p.copyTimer(CopyTimer{Slot: p.Slot, Kind: timerLiveFailed})
-		return 0, "the live move to " + p.World.nodeName(target) + " failed: " + move.Reason
+		return 0, "the live move to " + p.World.NodeName(target) + " failed: " + move.Reason
 	}
 	return crdt.HandoverLive, ""
 }
@@ -107,26 +108,15 @@ func (p *copyPlanner) usageWithout(slot Slot) crdt.Resources {
 // describeHandover completes the decision and the first claim of a takeover to which the holder has
 // consented. That holder may have given up its claim already.
 func (p *copyPlanner) describeHandover(d *Decision, c *crdt.Claim) {
-	from := p.data.partOf(d.Other)
+	from := p.data.PartOf(d.Other)
 	restarts := cmp.Or(from.Restarts, p.before.Restarts)
 	switch _, hasVM := p.VMs[appspec.VMID(p.Instance, p.Slot.Slot)]; {
 	case p.before.Prepared != 0 && hasVM && restarts == "":
 		d.Silent, d.Reason = 0, "that node has moved it here with its memory"
 	case from.Handover != 0 || restarts != "":
-		d.Silent, d.Reason = 0, "that node has handed it over"+withSeparator("; it restarts, because ", restarts)
+		d.Silent, d.Reason = 0, "that node has handed it over"+wording.WithSeparator("; it restarts, because ", restarts)
 	}
 	if c.Move.ID != "" {
 		c.Move.Restarted = restarts
 	}
-}
-
-// WhyMoveRestarted returns why the move of s.Moves[slot] was not live. It is empty if the move was live,
-// if it is not done, or if the VM did not run.
-func (w World) WhyMoveRestarted(s *appspec.Spec, slot int) (why string) {
-	for _, c := range w.Claims[s.ID] {
-		if c.Slot == slot && c.Move.ID == s.Moves[slot].ID {
-			why = cmp.Or(why, c.Move.Restarted)
-		}
-	}
-	return why
 }

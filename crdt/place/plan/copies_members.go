@@ -1,7 +1,6 @@
 package plan
 
 import (
-	"maps"
 	"slices"
 	"time"
 
@@ -9,6 +8,7 @@ import (
 	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/nodelabel"
 	"github.com/formthefog/formation/crdt/place"
+	"github.com/formthefog/formation/crdt/place/plan/world"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/internal/lists"
 )
@@ -24,7 +24,7 @@ func (p *copyPlanner) chooseMembers(target stmt.Key) {
 		p.want.Voters = []stmt.Key{p.Self}
 		return
 	}
-	standbys := p.chooseStandbys(p.survey.allowedStandbys(p.spec, p.Slot.Slot), target)
+	standbys := p.chooseStandbys(p.survey.AllowedStandbys(p.spec, p.Slot.Slot), target)
 	p.want.Standbys, p.want.Voters = standbys, p.chooseVoters(standbys)
 	if !target.IsZero() && !slices.Contains(standbys, target) {
 		p.want.Standbys = append(standbys[:min(len(standbys), appspec.MaxCopies-2)], target)
@@ -36,17 +36,17 @@ func (p *copyPlanner) chooseMembers(target stmt.Key) {
 func (p *copyPlanner) chooseStandbys(n int, target stmt.Key) []stmt.Key {
 	var chosen, weak []stmt.Key
 	for _, k := range p.presentMembers(crdt.WantedStandby, p.status.Standbys) {
-		node, hasCopy := p.World.nodeRecord(k), p.data.partOf(k).HasCopy || slices.Contains(p.status.Standbys, k)
+		node, hasCopy := p.World.NodeRecord(k), p.data.PartOf(k).HasCopy || slices.Contains(p.status.Standbys, k)
 		switch {
-		case !keepsCopies(node) || p.World.isDataExcluded(p.spec, node):
+		case !world.KeepsCopies(node) || p.World.IsDataExcluded(p.spec, node):
 		case !hasCopy && (k == target || !p.mayGetCopy(p.spec, node)):
-		case p.isLongAway(k) || p.isStalled(k) || node.Draining || p.World.ineligibleReason(node, p.spec) != "":
+		case p.isLongAway(k) || p.isStalled(k) || node.Draining || p.World.IneligibleReason(node, p.spec) != "":
 			weak = append(weak, k)
 		default:
 			chosen = append(chosen, k)
 		}
 	}
-	if firstLive := slices.IndexFunc(chosen, func(k stmt.Key) bool { return !p.World.isOut(k) }); firstLive < 0 {
+	if firstLive := slices.IndexFunc(chosen, func(k stmt.Key) bool { return !p.World.IsOut(k) }); firstLive < 0 {
 		chosen, weak = nil, append(chosen, weak...)
 	} else if firstLive >= n { // a surplus copy, as after a move
 		chosen, weak = slices.Clone(chosen[firstLive:]), slices.Concat(chosen[:firstLive], weak)
@@ -62,16 +62,11 @@ func (p *copyPlanner) chooseStandbys(n int, target stmt.Key) []stmt.Key {
 	}
 	chosen = append(chosen, weak...)
 	for i := 0; i < len(p.World.Nodes) && len(chosen) < n; i++ { // a node that cannot run the VM still saves the data
-		if node := &p.World.Nodes[i]; node.Key != p.Self && !slices.Contains(chosen, node.Key) && p.World.mayKeepData(p.spec, node) && p.mayGetCopy(p.spec, node) {
+		if node := &p.World.Nodes[i]; node.Key != p.Self && !slices.Contains(chosen, node.Key) && p.World.MayKeepData(p.spec, node) && p.mayGetCopy(p.spec, node) {
 			chosen = append(chosen, node.Key)
 		}
 	}
 	return slices.Clip(chosen[:min(len(chosen), n)])
-}
-
-// mayKeepData reports whether n runs VMs at all, and only its size or its processor could keep it from running s.
-func (w World) mayKeepData(s *appspec.Spec, n *crdt.Node) bool {
-	return n.Total.Memory > 0 && nodelabel.Welcomes(n.Labels, s) && !w.isDataExcluded(s, n)
 }
 
 // presentMembers returns the other nodes that have a role, those that were wanted for it first. listed
@@ -79,10 +74,10 @@ func (w World) mayKeepData(s *appspec.Spec, n *crdt.Node) bool {
 func (p *copyPlanner) presentMembers(role crdt.CopyRoles, listed []stmt.Key) []stmt.Key {
 	peers := p.before.Peers
 	if len(peers) == 0 {
-		peers = p.data.peers()
+		peers = p.data.Peers()
 	}
-	all := append(peersWith(peers, role), listed...)
-	for _, c := range p.data.parts {
+	all := append(world.PeersWith(peers, role), listed...)
+	for _, c := range p.data.Parts {
 		if role == crdt.WantedStandby && c.Copy.HasCopy {
 			all = append(all, c.Node)
 		}
@@ -90,32 +85,11 @@ func (p *copyPlanner) presentMembers(role crdt.CopyRoles, listed []stmt.Key) []s
 	return lists.Filter(lists.Unique(all), func(k stmt.Key) bool { return k != p.Self })
 }
 
-func keepsCopies(n *crdt.Node) bool {
-	return n != nil && n.Labels[nodelabel.Copies] == nodelabel.CopiesKept
-}
-
-// isExcluded reports whether s may not run on n, however large n were.
-func (w World) isExcluded(s *appspec.Spec, n *crdt.Node) bool {
-	large := *n
-	large.Total = large.Total.Max(place.Need(*s))
-	return w.ineligibleReason(&large, s) != ""
-}
-
-// isDataExcluded is isExcluded for the disks of s, which a node of any architecture can keep.
-func (w World) isDataExcluded(s *appspec.Spec, n *crdt.Node) bool {
-	if arch := place.ArchOf(s.Labels); arch != place.ArchOf(n.Labels) && keepsCopies(n) {
-		n = new(*n)
-		n.Labels = maps.Clone(n.Labels)
-		n.Labels[place.ArchLabel] = arch
-	}
-	return w.isExcluded(s, n)
-}
-
 // mayGetCopy reports whether a node could become a new standby now.
 func (p *copyPlanner) mayGetCopy(s *appspec.Spec, n *crdt.Node) bool {
 	need := crdt.Resources{Disk: place.Need(*s).Disk}
-	takesCopies := keepsCopies(n) && p.World.isAvailable(n) && !n.Full && !nodelabel.Unwritable(n.Labels)
-	return takesCopies && p.UsedBy(n.Key).Disk+need.Disk <= n.Total.Disk && p.World.limitReason(n, s, need) == ""
+	takesCopies := world.KeepsCopies(n) && p.World.IsAvailable(n) && !n.Full && !nodelabel.Unwritable(n.Labels)
+	return takesCopies && p.UsedBy(n.Key).Disk+need.Disk <= n.Total.Disk && p.World.LimitReason(n, s, need) == ""
 }
 
 func (p *copyPlanner) isLongAway(k stmt.Key) bool {
@@ -126,8 +100,8 @@ func (p *copyPlanner) isLongAway(k stmt.Key) bool {
 // isStalled reports whether a standby has received nothing for ReplaceAfter, for example because its
 // disk is full.
 func (p *copyPlanner) isStalled(k stmt.Key) bool {
-	state := peerIn(p.status.Peers, k).State
-	return (state == crdt.CopyBehind || state == crdt.CopyLost) && !p.World.isDead(k) && p.hasLasted(CopyTimer{p.Slot, timerStalled, k}, ReplaceAfter)
+	state := world.PeerIn(p.status.Peers, k).State
+	return (state == crdt.CopyBehind || state == crdt.CopyLost) && !p.World.IsDead(k) && p.hasLasted(CopyTimer{p.Slot, timerStalled, k}, ReplaceAfter)
 }
 
 // bestNewMember returns the node that may run s and passes able, and best complements this node and
@@ -135,18 +109,18 @@ func (p *copyPlanner) isStalled(k stmt.Key) bool {
 func (p *copyPlanner) bestNewMember(s *appspec.Spec, chosen []stmt.Key, able func(*crdt.Node) bool) (best stmt.Key, found bool) {
 	domains, region := map[place.Domain]int{}, ""
 	if p.self != nil {
-		region = believedCandidate(s, p.self).Region
+		region = world.BelievedCandidate(s, p.self).Region
 	}
 	for _, k := range append([]stmt.Key{p.Self}, chosen...) {
-		if n := p.World.nodeRecord(k); n != nil {
-			domains[place.DomainOf(believedCandidate(s, n))]++
+		if n := p.World.NodeRecord(k); n != nil {
+			domains[place.DomainOf(world.BelievedCandidate(s, n))]++
 		}
 	}
 	lowest := 0
-	for i := range p.World.rankedNodes(s, func(n *crdt.Node) bool { return n.Key != p.Self && !slices.Contains(chosen, n.Key) && able(n) }) {
+	for i := range p.World.RankedNodes(s, func(n *crdt.Node) bool { return n.Key != p.Self && !slices.Contains(chosen, n.Key) && able(n) }) {
 		n := &p.World.Nodes[i]
-		cost := domains[place.DomainOf(believedCandidate(s, n))]
-		if believedCandidate(s, n).Region != region {
+		cost := domains[place.DomainOf(world.BelievedCandidate(s, n))]
+		if world.BelievedCandidate(s, n).Region != region {
 			cost += appspec.MaxCopies
 		}
 		if !found || cost < lowest {
@@ -171,18 +145,18 @@ func (p *copyPlanner) chooseVoters(standbys []stmt.Key) []stmt.Key {
 	}
 	voters, present := []stmt.Key{p.Self}, p.presentMembers(crdt.WantedVoter, p.status.Voters)
 	add := func(node *crdt.Node) {
-		if len(voters) == n || !keepsCopies(node) || slices.Contains(voters, node.Key) || !p.World.isNamed(p.spec, node) {
+		if len(voters) == n || !world.KeepsCopies(node) || slices.Contains(voters, node.Key) || !p.World.IsNamed(p.spec, node) {
 			return
 		}
-		if slices.Contains(present, node.Key) && !p.isLongAway(node.Key) || !p.World.isDead(node.Key) && !node.Full && !nodelabel.Unwritable(node.Labels) {
+		if slices.Contains(present, node.Key) && !p.isLongAway(node.Key) || !p.World.IsDead(node.Key) && !node.Full && !nodelabel.Unwritable(node.Labels) {
 			voters = append(voters, node.Key)
 		}
 	}
 	for _, k := range slices.Concat(standbys, present) {
-		add(p.World.nodeRecord(k))
+		add(p.World.NodeRecord(k))
 	}
 	if len(voters) < n {
-		for i := range p.World.rankedNodes(p.spec, p.World.isAvailable) {
+		for i := range p.World.RankedNodes(p.spec, p.World.IsAvailable) {
 			add(&p.World.Nodes[i])
 			if len(voters) == n {
 				break

@@ -9,7 +9,7 @@ import (
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/copyrules"
-	"github.com/formthefog/formation/internal/codes"
+	"github.com/formthefog/formation/crdt/place/plan/world"
 )
 
 // Of two nodes, neither can tell the other's death from a partition. So a replica with data waits for its owner's order.
@@ -22,35 +22,19 @@ import (
 // newsTime is ample time for a claim to reach a node that answers.
 const newsTime = 2 * time.Minute
 
-// isPairWithoutVolumes reports whether a slot has two members, and nothing but its disk to lose.
-func isPairWithoutVolumes(s *appspec.Spec, d copiedSlot) bool {
-	return len(d.parts) == 2 && s.HasCopies() && s.Replicate != appspec.ReplicateStrict && !KeepsData(s.Labels, s.Env) &&
-		!countsVoters(s) && !s.IsConfidential() && s.Restores[d.slot].ID == ""
-}
-
-// needsNoOrder reports whether the standby of a pair gives itself the order if the holder dies.
-func needsNoOrder(s *appspec.Spec, d copiedSlot) bool {
-	holder, hasClaim := d.holderClaim()
-	return hasClaim && isPairWithoutVolumes(s, d) && isKnownToLackData(holder) && s.Phase != appspec.PhaseStopped
-}
-
-func isKnownToLackData(c crdt.Claim) bool {
-	return c.Written == codes.WrittenNothing || c.Written == codes.WrittenAtStartUp
-}
-
 // ownOrder returns an order for this node that is some eras ahead.
 func (p *copyPlanner) ownOrder(eras uint16) appspec.Takeover {
-	era := max(copyrules.Epoch(p.data.epoch).Era(), p.spec.Takeovers[p.Slot.Slot].Era)
-	return appspec.Takeover{Node: p.Self, Era: era + eras, After: p.data.epoch}
+	era := max(copyrules.Epoch(p.data.Epoch).Era(), p.spec.Takeovers[p.Slot.Slot].Era)
+	return appspec.Takeover{Node: p.Self, Era: era + eras, After: p.data.Epoch}
 }
 
 // orderOfStandby returns the order for a takeover that is due.
 func (p *copyPlanner) orderOfStandby() appspec.Takeover {
-	holder, hasClaim := p.data.holderClaim()
+	holder, hasClaim := p.data.HolderClaim()
 	if order := p.orderFor(); order.Era != 0 || !p.want.Hold || !hasClaim || holder.Node == p.Self {
 		return order
 	}
-	if needsNoOrder(p.spec, p.data) && p.World.isDead(holder.Node) {
+	if world.NeedsNoOrder(p.spec, p.data) && p.World.IsDead(holder.Node) {
 		return p.ownOrder(1)
 	}
 	return appspec.Takeover{}
@@ -59,19 +43,19 @@ func (p *copyPlanner) orderOfStandby() appspec.Takeover {
 // orderOfHolder returns the order with which the holder of c keeps its slot.
 func (p *copyPlanner) orderOfHolder(c crdt.Claim) appspec.Takeover {
 	order := p.orderFor()
-	if !isPairWithoutVolumes(p.spec, p.data) {
+	if !world.IsPairWithoutVolumes(p.spec, p.data) {
 		return order
 	}
 	// A new era ends this timer, and so the order.
-	lacked := CopyTimer{Slot: p.Slot, Kind: timerLackedData + strconv.Itoa(int(copyrules.Epoch(p.data.epoch).Era()))}
+	lacked := CopyTimer{Slot: p.Slot, Kind: timerLackedData + strconv.Itoa(int(copyrules.Epoch(p.data.Epoch).Era()))}
 	_, hasLacked := p.Timers.Copies[lacked]
 	switch phase := p.VMs[appspec.VMID(c.Instance, c.Slot)].Phase; {
-	case isKnownToLackData(c):
+	case world.IsKnownToLackData(c):
 		p.copyTimer(lacked)
 	case !hasLacked:
 	case phase == VMFailed, phase == VMLaunching: // after a crash, any disk counts as data until its guest has looked
 		p.copyTimer(lacked)
-	case slices.ContainsFunc(p.data.parts, func(o crdt.Claim) bool { return o.Node != p.Self && p.World.isDead(o.Node) }):
+	case slices.ContainsFunc(p.data.Parts, func(o crdt.Claim) bool { return o.Node != p.Self && p.World.IsDead(o.Node) }):
 		p.copyTimer(lacked)
 		return cmp.Or(order, p.ownOrder(2))
 	case !p.hasLasted(CopyTimer{Slot: p.Slot, Kind: timerHasData}, newsTime):

@@ -9,24 +9,24 @@ import (
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/place"
+	"github.com/formthefog/formation/crdt/place/plan/world"
 	"github.com/formthefog/formation/crdt/stmt"
-	"github.com/formthefog/formation/internal/lists"
 )
 
 // planStandby plans a copied slot that this node does not hold, and reports whether it tries a
 // takeover. kept is true if it keeps or wants another slot of the instance.
 func (p *copyPlanner) planStandby(kept bool) bool {
 	s := p.spec
-	if p.status.Origin != p.data.origin {
+	if p.status.Origin != p.data.Origin {
 		return false
 	}
 	p.part.Trial = p.lastTrial()
-	holder, live := p.World.liveHolder(p.data)
-	mayHold := !kept && p.acceptsOwner(s) && unsupportedReason(s) == "" && p.survey.excessOf(s, p.Slot.Slot).why == "" && p.World.minorityReason(s) == "" &&
-		p.World.parkingRefusal(s, p.data, p.Self) == ""
-	mayRun := mayHold && p.World.takeoverRefusal(s, p.data, p.Self, p.usageWithout(p.Slot)) == ""
+	holder, live := p.World.LiveHolder(p.data)
+	mayHold := !kept && p.acceptsOwner(s) && world.UnsupportedReason(s) == "" && p.survey.ExcessOf(s, p.Slot.Slot).Why == "" && p.World.MinorityReason(s) == "" &&
+		p.World.ParkingRefusal(s, p.data, p.Self) == ""
+	mayRun := mayHold && p.World.TakeoverRefusal(s, p.data, p.Self, p.usageWithout(p.Slot)) == ""
 	switch {
-	case live && targetOf(holder.Copy) == p.Self:
+	case live && world.TargetOf(holder.Copy) == p.Self:
 		p.fetchPack(s.Pack, true)
 		p.part.Restarts = holder.Copy.Restarts
 		if mayRun && p.Packs[s.Pack].State == Complete && p.Secrets[s.ID] == "" {
@@ -37,15 +37,15 @@ func (p *copyPlanner) planStandby(kept bool) bool {
 		}
 		p.want.Hold = mayRun && holder.Copy.Handover == crdt.HandoverReleased
 	case !live:
-		if p.data.holder == p.Self { // the voters have accepted its takeover
+		if p.data.Holder == p.Self { // the voters have accepted its takeover
 			p.part.Restarts = p.before.Restarts
 		}
 		p.part.InStepAt = p.status.InStepAt
 		if p.part.InStepAt == 0 { // formd has restarted
 			p.part.InStepAt = p.before.InStepAt
 		}
-		turns, canRun := p.World.successors(s, p.data, p.UsedBy)
-		p.want.Hold = p.isTakeoverDue(turns, mayRun || mayHold && (!canRun || p.data.holder == p.Self || p.orderFor().Era != 0))
+		turns, canRun := p.World.Successors(s, p.data, p.UsedBy)
+		p.want.Hold = p.isTakeoverDue(turns, mayRun || mayHold && (!canRun || p.data.Holder == p.Self || p.orderFor().Era != 0))
 		p.want.Override = p.orderOfStandby()
 	}
 	if p.want.Hold {
@@ -61,7 +61,7 @@ func (p *copyPlanner) planStandby(kept bool) bool {
 
 // orderFor returns the owner's order that this node takes the slot over, while it is still needed.
 func (p *copyPlanner) orderFor() appspec.Takeover {
-	if order := p.spec.Takeovers[p.Slot.Slot]; order.Node == p.Self && p.data.epoch <= order.After {
+	if order := p.spec.Takeovers[p.Slot.Slot]; order.Node == p.Self && p.data.Epoch <= order.After {
 		return order
 	}
 	return appspec.Takeover{}
@@ -72,14 +72,14 @@ func (p *copyPlanner) orderFor() appspec.Takeover {
 func (p *copyPlanner) isTakeoverDue(turns []stmt.Key, mayTry bool) bool {
 	s, candidate := p.spec, CopyTimer{Slot: p.Slot, Kind: timerCandidate}
 	start, delay, _ := p.takeoverSchedule(s, p.claims, p.Slot.Slot)
-	if p.World.nodeRecord(p.data.holder) != nil {
+	if p.World.NodeRecord(p.data.Holder) != nil {
 		delay = p.TakeoverDelay // a node that has just won may not have claimed the slot yet
 	}
 	_, tries := p.Timers.Copies[candidate]
 	switch {
 	case !mayTry:
 		return false
-	case tries || p.orderFor().Era != 0 || p.data.holder == p.Self && p.status.Whole:
+	case tries || p.orderFor().Era != 0 || p.data.Holder == p.Self && p.status.Whole:
 	default:
 		turn := slices.Index(turns, p.Self)
 		if turn < 0 || !p.isDue(max(start+delay+time.Duration(turn)*p.TakeoverDelay, p.repairDue(true, s.Pack))) {
@@ -91,39 +91,11 @@ func (p *copyPlanner) isTakeoverDue(turns []stmt.Key, mayTry bool) bool {
 	return true
 }
 
-// CopyStandbys returns the nodes that keep a copy of a slot's disks, or are to get one. They may have
-// the instance's secrets and the slot's SSH host key. While the holder answers, only it names them.
-func (w World) CopyStandbys(s *appspec.Spec, slot int) []stmt.Key {
-	d := w.copiedSlot(s, slot)
-	all := peersWith(d.peers(), crdt.WantedStandby|crdt.ListedStandby)
-	if _, live := w.liveHolder(d); !live {
-		for _, c := range d.parts {
-			if c.Copy.HasCopy {
-				all = append(all, c.Node)
-			}
-		}
-	}
-	return lists.Filter(lists.Unique(all), func(k stmt.Key) bool { return w.nodeRecord(k) != nil && w.MayRun(s, k) })
-}
-
-// allCopyStandbys returns the CopyStandbys of all slots of s, each once.
-func (w World) allCopyStandbys(s *appspec.Spec) []stmt.Key {
-	if len(w.Copies[s.ID]) == 0 {
-		return nil
-	}
-	var out []stmt.Key
-	for slot := range activeSpec(s).Replicas {
-		out = append(out, w.CopyStandbys(s, slot)...)
-	}
-	slices.SortFunc(out, stmt.Key.Compare)
-	return slices.Compact(out)
-}
-
 // planStandbyNeeds keeps all that a standby needs for a takeover, besides its copy. It reports whether
 // this node is a standby of s.
 func (p *planner) planStandbyNeeds(s *appspec.Spec) bool {
 	hasCopy := slices.ContainsFunc(p.memberOf[s.ID], func(slot int) bool { return slot < s.Replicas && p.Copies[Slot{s.ID, slot}].HasCopy })
-	if !hasCopy && !slices.Contains(p.World.allCopyStandbys(s), p.Self) || !p.World.MayRun(s, p.Self) {
+	if !hasCopy && !slices.Contains(p.World.AllCopyStandbys(s), p.Self) || !p.World.MayRun(s, p.Self) {
 		return false
 	}
 	p.fetchSparePack(s.Pack)
@@ -139,11 +111,11 @@ func (p *planner) planStandbyNeeds(s *appspec.Spec) bool {
 // Copies, Accepts and Refuses count.
 func AdmitCopy(in Input, slot Slot, from stmt.Key, withCopy bool) (owner stmt.Key, err error) {
 	w := in.World
-	s := w.findSpec(slot.Instance)
+	s := w.FindSpec(slot.Instance)
 	if s == nil {
 		return owner, errors.New("it does not know the instance")
 	}
-	switch s = activeSpec(s); {
+	switch s = world.ActiveSpec(s); {
 	case slot.Slot < 0 || slot.Slot >= s.Replicas:
 		return owner, fmt.Errorf("the instance has no replica %d", slot.Slot)
 	case !w.MayRun(s, from) || !w.MayRun(s, in.Self):
@@ -158,7 +130,7 @@ func AdmitCopy(in Input, slot Slot, from stmt.Key, withCopy bool) (owner stmt.Ke
 // as for AdmitCopy.
 func MostCopyBytes(in Input, slot Slot) uint64 {
 	p, id := newPlanner(in), appspec.VMID(slot.Instance, slot.Slot)
-	s := in.World.findSpec(slot.Instance)
+	s := in.World.FindSpec(slot.Instance)
 	if s == nil || p.self == nil || p.limitReason(p.self, s, crdt.Resources{Disk: place.Need(*s).Disk}, id) != "" {
 		return 0
 	}
@@ -167,27 +139,27 @@ func MostCopyBytes(in Input, slot Slot) uint64 {
 }
 
 func (p *planner) checkNewCopy(s *appspec.Spec, slot int, from stmt.Key) error {
-	d, standbys := p.World.copiedSlot(s, slot), 0
-	for _, c := range d.parts {
-		if c.Copy.HasCopy && c.Node != from && c.Node != p.Self && !p.World.isDead(c.Node) {
+	d, standbys := p.World.CopiedSlot(s, slot), 0
+	for _, c := range d.Parts {
+		if c.Copy.HasCopy && c.Node != from && c.Node != p.Self && !p.World.IsDead(c.Node) {
 			standbys++
 		}
 	}
 	isClaimed := slices.ContainsFunc(p.World.Claims[s.ID], func(c crdt.Claim) bool { return c.Node == from && c.Slot == slot })
-	allowed := p.survey.allowedStandbys(s, slot)
+	allowed := p.survey.AllowedStandbys(s, slot)
 	switch {
 	case !s.HasCopies():
 		return errors.New("the instance has no copies")
-	case !isClaimed && d.holder != from:
+	case !isClaimed && d.Holder != from:
 		return errors.New("it does not know the sender as the replica's holder")
 	case p.self == nil || !p.acceptsOwner(s):
 		return errors.New("it does not accept this owner's instances")
-	case p.World.ineligibleReason(p.self, s) != "" && !p.World.mayKeepData(s, p.self):
-		return errors.New("it may not run the instance: " + p.World.ineligibleReason(p.self, s))
+	case p.World.IneligibleReason(p.self, s) != "" && !p.World.MayKeepData(s, p.self):
+		return errors.New("it may not run the instance: " + p.World.IneligibleReason(p.self, s))
 	case p.ownUsage.Disk-min(p.reserved[appspec.VMID(s.ID, slot)].Disk, p.ownUsage.Disk)+place.Need(*s).Disk > p.self.Total.Disk:
 		return errors.New("its disk is taken")
 	// A new copy comes before the one that it replaces goes, and before a move.
-	case allowed < s.WantedCopies()-1 && (standbys > allowed || allowed == 0 && targetOf(d.partOf(from)) != p.Self):
+	case allowed < s.WantedCopies()-1 && (standbys > allowed || allowed == 0 && world.TargetOf(d.PartOf(from)) != p.Self):
 		return errors.New("the copy would be over its owner's quota")
 	}
 	if why := p.limitReason(p.self, s, crdt.Resources{Disk: place.Need(*s).Disk}, appspec.VMID(s.ID, slot)); why != "" {

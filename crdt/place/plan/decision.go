@@ -10,6 +10,8 @@ import (
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/nodelabel"
+	"github.com/formthefog/formation/crdt/place/plan/internal/wording"
+	"github.com/formthefog/formation/crdt/place/plan/world"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/internal/codes"
 )
@@ -57,7 +59,7 @@ func (d Decision) Text(replica string, now time.Duration, name func(stmt.Key) st
 	} else if d.Silent != 0 {
 		reason = fmt.Sprintf("%s had not answered for %s", name(d.Other), FormatDuration(now-d.Silent))
 	}
-	return d.describeChange(replica, name) + withSeparator(": ", reason)
+	return d.describeChange(replica, name) + wording.WithSeparator(": ", reason)
 }
 
 func (d Decision) describeChange(replica string, name func(stmt.Key) string) string {
@@ -127,11 +129,11 @@ func (p *planner) vacancyDecision(s *appspec.Spec, claims []crdt.Claim, slot int
 		}
 		latest = c.Generation
 		d.Change, d.Other, d.Silent, d.Reason = TookOver, c.Node, p.World.Dead[c.Node], ""
-		switch n := p.World.nodeRecord(c.Node); {
+		switch n := p.World.NodeRecord(c.Node); {
 		case d.Silent != 0:
 		case c.Phase == crdt.ClaimFailed:
 			d.Reason = "it failed there: " + cmp.Or(c.Reason, "no reason is known")
-		case isStoppedByMinority(s, c):
+		case world.IsStoppedByMinority(s, c):
 			d.Reason = "it is stopped there: " + c.Reason
 		case n != nil && nodelabel.Unwritable(n.Labels):
 			d.Reason = "that node " + nodelabel.DescribeUnwritable(n.Labels)
@@ -147,7 +149,7 @@ func (p *planner) vacancyDecision(s *appspec.Spec, claims []crdt.Claim, slot int
 func (p *planner) supersededDecision(s *appspec.Spec, c, holder crdt.Claim) Decision {
 	d := Decision{Slot: Slot{c.Instance, c.Slot}, Change: Trimmed, Other: holder.Node}
 	switch {
-	case hasSingleReplica(s) && c.Generation%2 == 0 && holder.Generation%2 == 1: // odd: has the data; see takeback.go
+	case world.HasSingleReplica(s) && c.Generation%2 == 0 && holder.Generation%2 == 1: // odd: has the data; see takeback.go
 		d.Change, d.Reason = GaveBack, "that node has the replica's data"
 	case c.Why().Code == codes.HandsOver:
 		d.Change = HandedOver
@@ -194,17 +196,17 @@ func (p *planner) decisionBetween(before, after *crdt.Claim) (Decision, bool) {
 	switch {
 	case isStoppingOrStopped(after) && !isStoppingOrStopped(before):
 		d.Change, d.Reason = Stopped, strings.TrimPrefix(strings.TrimPrefix(after.Reason, reasonStopping), ": ")
-		d.Reason = cmp.Or(d.Reason, p.World.lastSigner(after.Instance)+" stopped it")
+		d.Reason = cmp.Or(d.Reason, lastSigner(p.World, after.Instance)+" stopped it")
 	case isStoppingOrStopped(before) && !isStoppingOrStopped(after), isReleased(before):
 		d.Change = Resumed
 	case after.Release.Undone != "" && (before.Release.Undone == "" || before.Release.Trial != after.Release.Trial):
 		d.Change, d.Reason = Undid, after.Release.Undone
 	case after.Why().Code == codes.Switching && before.Pack != after.Pack:
-		d.Change, d.Reason = Restarted, p.World.lastSigner(after.Instance)+" released another pack"
+		d.Change, d.Reason = Restarted, lastSigner(p.World, after.Instance)+" released another pack"
 	case after.Phase == crdt.ClaimLaunching && after.StartedAt == 0 && before.StartedAt != 0 && after.SpecGeneration > before.SpecGeneration:
-		d.Change, d.Reason = Restarted, p.World.lastSigner(after.Instance)+" changed it"
+		d.Change, d.Reason = Restarted, lastSigner(p.World, after.Instance)+" changed it"
 		if before.Pack != after.Pack {
-			d.Reason = p.World.lastSigner(after.Instance) + " released another pack"
+			d.Reason = lastSigner(p.World, after.Instance) + " released another pack"
 		}
 	default:
 		return d, false
@@ -212,7 +214,7 @@ func (p *planner) decisionBetween(before, after *crdt.Claim) (Decision, bool) {
 	return d, true
 }
 
-func (w World) lastSigner(instance string) string {
+func lastSigner(w world.World, instance string) string {
 	at, known := slices.BinarySearchFunc(w.Instances, instance, func(s appspec.Spec, id string) int { return strings.Compare(s.ID, id) })
 	if known && w.Instances[at].Expired {
 		return "the end of its lifetime"
@@ -229,7 +231,7 @@ func (w World) lastSigner(instance string) string {
 	return "the delegate " + s.ChangedBy.Short()
 }
 
-func (w World) removalReason(c crdt.Claim) string {
+func removalReason(w world.World, c crdt.Claim) string {
 	if c.Owner.IsZero() || w.Admitted == nil || w.Admitted(c.Owner) || w.Deleted != nil && w.Deleted(c.Owner, c.Instance) {
 		return reasonDeleted
 	}

@@ -24,7 +24,7 @@
 //	takeback.go         a node returns with the only copy of the data
 //	first_data.go       a replica gets its first data while it moves
 //	move.go             the ranking prefers another node
-//	slots.go            the node may not run the replica any more; which claim is the holder's
+//	world/slots.go      the node may not run the replica any more; which claim is the holder's
 //	drain.go            the node is draining
 //	own_claim.go        the replica is scaled down, forbidden or surplus
 //	orphan.go           the instance no longer exists
@@ -35,13 +35,13 @@
 //	quota.go            the owner is over its quota, or a release would be
 //	quota_disk.go       kept disks and standbys use that quota up
 //	capacity.go         the node has no room
-//	volumes.go          why a replica with volumes stays where it is
+//	world/volumes.go    why a replica with volumes stays where it is
 //	copies*.go          the replica has copies: standbys, takeovers with the data, and moves
-//	sick_disk.go        the node cannot write to its disk
+//	world/sick_disk.go  the node cannot write to its disk
 //	ordered_move.go     the owner moves a replica without copies
 //	vm.go               the owner changed or stopped the instance
 //
-// forecast.go predicts these decisions for the death of a node. The texts for people are in
-// status.go, explain.go, decision.go and wire_texts.go. The caches in index.go, digest.go and ranks.go
-// only make planning faster.
+// Package world has the facts on which all nodes agree, often in a file of the same name. This package adds what only
+// one node knows: its VMs, packs, leases and timers. The texts of its decisions are in decision.go and wire_texts.go.
+// Package explain has all other texts, and sees the planner only through outlook.go and rehearsal.go.
 package plan

@@ -5,6 +5,7 @@ import (
 
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/appspec"
+	"github.com/formthefog/formation/crdt/place/plan/world"
 	"github.com/formthefog/formation/crdt/stmt"
 )
 
@@ -12,7 +13,7 @@ import (
 // emptied one replica at a time: each is ready elsewhere before the next one starts. A slot that no
 // node can take, or whose new replica is unhealthy, does not block the others.
 func (p *planner) nextHandovers() map[stmt.Key]Slot {
-	draining := p.World.drainingNodes()
+	draining := p.World.DrainingNodes()
 	if len(draining) == 0 {
 		return nil
 	}
@@ -22,10 +23,10 @@ func (p *planner) nextHandovers() map[stmt.Key]Slot {
 		served[node] = nil
 	}
 	for i := range p.World.Instances {
-		s := activeSpec(&p.World.Instances[i])
+		s := world.ActiveSpec(&p.World.Instances[i])
 		specs[s.ID] = s
 		for _, c := range p.World.Claims[s.ID] {
-			if list, drains := served[c.Node]; drains && c.Ready && c.Slot < s.Replicas && isRunnable(s) {
+			if list, drains := served[c.Node]; drains && c.Ready && c.Slot < s.Replicas && world.IsRunnable(s) {
 				served[c.Node] = append(list, c)
 			}
 		}
@@ -47,10 +48,10 @@ func (p *planner) nextHandovers() map[stmt.Key]Slot {
 // it.
 func (p *planner) canHandOver(s *appspec.Spec, slot int) bool {
 	claims := p.World.Claims[s.ID]
-	if h := p.World.slotHolders(s, claims, slot); len(h) > 0 {
+	if h := p.World.SlotHolders(s, claims, slot); len(h) > 0 {
 		return !h[0].Ready && h[0].Phase != crdt.ClaimUnhealthy
 	}
-	return slices.ContainsFunc(p.survey.findVacancies(s, claims), func(v vacancy) bool { return v.slot == slot && len(v.turns) > 0 })
+	return slices.ContainsFunc(p.survey.FindVacancies(s, claims), func(v world.Vacancy) bool { return v.Slot == slot && len(v.Turns) > 0 })
 }
 
 // awaitsEarlierHandover reports whether a vacant slot is served by a draining node that must hand

@@ -1,10 +1,9 @@
-package plan
+package plan_test
 
 import (
 	"crypto/ed25519"
 	"crypto/sha256"
 	"fmt"
-	"maps"
 	"slices"
 	"strings"
 	"testing"
@@ -14,117 +13,113 @@ import (
 	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/authors"
 	"github.com/formthefog/formation/crdt/nodelabel"
+	"github.com/formthefog/formation/crdt/place/plan"
+	"github.com/formthefog/formation/crdt/place/plan/explain"
+	"github.com/formthefog/formation/crdt/place/plan/internal/plantest"
+	"github.com/formthefog/formation/crdt/place/plan/world"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/internal/codes"
 	"github.com/formthefog/formation/internal/testing/testtier"
 )
 
-func (c *cluster) keysOf(ids ...int) (keys []stmt.Key) {
+func keysOf(c *plantest.Cluster, ids ...int) (keys []stmt.Key) {
 	for _, id := range ids {
-		keys = append(keys, c.node(id).key)
+		keys = append(keys, c.Node(id).Key)
 	}
 	return keys
 }
 
-func (c *cluster) wantServing(t *testing.T, id string, want ...int) {
+func wantServing(c *plantest.Cluster, t *testing.T, id string, want ...int) {
 	t.Helper()
-	if got := c.serving(id); !slices.Equal(slices.Sorted(slices.Values(got)), want) || len(c.bad) > 0 {
-		t.Fatalf("%s is served by %v, want %v; %v\n%s", id, got, want, c.bad, c.log.String())
+	if got := serving(c, id); !slices.Equal(slices.Sorted(slices.Values(got)), want) || len(c.Bad) > 0 {
+		t.Fatalf("%s is served by %v, want %v; %v\n%s", id, got, want, c.Bad, c.Log.String())
 	}
-}
-
-// setTerms publishes an operator's terms, and makes the node follow them.
-func (n *simNode) setTerms(terms nodelabel.Terms) {
-	maps.DeleteFunc(n.reg.Labels, func(k, _ string) bool { return strings.HasPrefix(k, "formd.refuses") })
-	n.reg.Labels = maps.Clone(n.reg.Labels)
-	maps.Copy(n.reg.Labels, terms.Labels())
-	n.refuses = func(s *appspec.Spec) (string, bool) { return nodelabel.RefusalIn(n.reg.Labels, s) }
 }
 
 func TestABoastAttractsNoReplicaUntilTheOwnerVouchesForIt(t *testing.T) {
-	c := newCluster(2)
-	c.tick, c.hysteresis = time.Second, 5*time.Second
+	c := plantest.NewCluster(2)
+	c.Tick, c.Hysteresis = time.Second, 5*time.Second
 	ids := []string{"a", "b", "c", "d"}
 	for _, id := range ids {
-		c.ship(id, 2, "p")
+		c.Ship(id, 2, "p")
 	}
-	c.run(time.Minute)
-	liar := c.add(3)
-	liar.reg.Total = crdt.Resources{CPUs: 2048, Memory: 4 << 40, Disk: 1 << 46}
-	if moves, _ := c.moved(5*time.Minute, time.Second); moves > 0 {
-		t.Fatalf("%d replicas have moved\n%s", moves, c.log.String())
+	c.Run(time.Minute)
+	liar := c.Add(3)
+	liar.Reg.Total = crdt.Resources{CPUs: 2048, Memory: 4 << 40, Disk: 1 << 46}
+	if moves, _ := moved(c, 5*time.Minute, time.Second); moves > 0 {
+		t.Fatalf("%d replicas have moved\n%s", moves, c.Log.String())
 	}
 	for _, id := range ids {
-		c.change(id, "has a vouch", func(s *appspec.Spec) {
-			s.Vouches = []appspec.Vouches{{By: s.Owner, List: []appspec.Vouch{{Node: liar.key}}, Sum: stmt.ID{1}}}
+		c.Change(id, "has a vouch", func(s *appspec.Spec) {
+			s.Vouches = []appspec.Vouches{{By: s.Owner, List: []appspec.Vouch{{Node: liar.Key}}, Sum: stmt.ID{1}}}
 		})
 	}
-	if _, to := c.moved(5*time.Minute, time.Second); to[3] != len(ids) {
+	if _, to := moved(c, 5*time.Minute, time.Second); to[3] != len(ids) {
 		t.Errorf("with a vouch, the moves are %v", to)
 	}
 }
 
 func TestAFormerHostServesUntilItsSuccessorIsReady(t *testing.T) {
-	c := newCluster(3)
-	c.ship("web", 1, "p")
-	c.change("web", "names n1", func(s *appspec.Spec) { s.Operators = c.keysOf(1) })
-	c.run(time.Minute)
-	c.wantServing(t, "web", 1)
-	c.change("web", "names n2", func(s *appspec.Spec) { s.Operators, s.Leaving = c.keysOf(2), c.keysOf(1) })
+	c := plantest.NewCluster(3)
+	c.Ship("web", 1, "p")
+	c.Change("web", "names n1", func(s *appspec.Spec) { s.Operators = keysOf(c, 1) })
+	c.Run(time.Minute)
+	wantServing(c, t, "web", 1)
+	c.Change("web", "names n2", func(s *appspec.Spec) { s.Operators, s.Leaving = keysOf(c, 2), keysOf(c, 1) })
 	for range 4 * 60 {
-		c.run(c.tick)
-		spec := c.specs["web"]
-		ready := slices.ContainsFunc(c.nodes, func(n *simNode) bool { return n.claims[Slot{"web", 0}].Ready })
-		if awaited := c.world(c.node(3)).StillLeaving(&spec); !ready || len(awaited) == 0 && !c.node(2).claims[Slot{"web", 0}].Ready {
-			t.Fatalf("at %v: ready is %v, and the awaited hosts are %v\n%s", c.now, ready, awaited, c.log.String())
+		c.Run(c.Tick)
+		spec := c.Specs["web"]
+		ready := slices.ContainsFunc(c.Nodes, func(n *plantest.SimNode) bool { return n.Claims[plan.Slot{"web", 0}].Ready })
+		if awaited := c.World(c.Node(3)).StillLeaving(&spec); !ready || len(awaited) == 0 && !c.Node(2).Claims[plan.Slot{"web", 0}].Ready {
+			t.Fatalf("at %v: ready is %v, and the awaited hosts are %v\n%s", c.Now, ready, awaited, c.Log.String())
 		}
 	}
-	c.wantServing(t, "web", 2)
-	if spec := c.specs["web"]; len(c.world(c.node(3)).StillLeaving(&spec)) > 0 {
+	wantServing(c, t, "web", 2)
+	if spec := c.Specs["web"]; len(c.World(c.Node(3)).StillLeaving(&spec)) > 0 {
 		t.Error("n1 is still awaited")
 	}
 }
 
 func TestARefusedReplicaMovesAndNoOtherDoes(t *testing.T) {
-	c := newCluster(2)
-	c.ship("spam", 1, "p")
-	c.ship("blog", 2, "p")
-	c.run(time.Minute)
-	host := c.holder("spam", 0)
-	blog := c.node(host).vms[appspec.VMID("blog", slices.Index(c.serving("blog"), host))]
-	c.node(host).setTerms(nodelabel.Terms{Refusals: []nodelabel.Refusal{{Owner: stmt.Key{99}, Instance: "spam", Reason: "it sends spam"}}})
-	c.run(c.tick)
-	if vm := c.node(host).vms[appspec.VMID("spam", 0)]; vm != nil && vm.run {
+	c := plantest.NewCluster(2)
+	c.Ship("spam", 1, "p")
+	c.Ship("blog", 2, "p")
+	c.Run(time.Minute)
+	host := c.Holder("spam", 0)
+	blog := c.Node(host).Vms[appspec.VMID("blog", slices.Index(serving(c, "blog"), host))]
+	c.Node(host).SetTerms(nodelabel.Terms{Refusals: []nodelabel.Refusal{{Owner: stmt.Key{99}, Instance: "spam", Reason: "it sends spam"}}})
+	c.Run(c.Tick)
+	if vm := c.Node(host).Vms[appspec.VMID("spam", 0)]; vm != nil && vm.Run {
 		t.Fatal("the refused VM still runs")
 	}
-	c.run(time.Minute)
-	c.wantServing(t, "spam", 3-host)
-	c.wantServing(t, "blog", 1, 2)
-	if blog.boots != 1 || len(c.node(host).claims) != 1 {
-		t.Errorf("the other VM has booted %d times, and the node has the claims %v", blog.boots, c.node(host).claims)
+	c.Run(time.Minute)
+	wantServing(c, t, "spam", 3-host)
+	wantServing(c, t, "blog", 1, 2)
+	if blog.Boots != 1 || len(c.Node(host).Claims) != 1 {
+		t.Errorf("the other VM has booted %d times, and the node has the claims %v", blog.Boots, c.Node(host).Claims)
 	}
 }
 
 func TestRefusedVolumesStayAndNoNodeStartsEmpty(t *testing.T) {
 	c := withVolumes(3, 1)
-	home := c.node(c.holder("db", 0))
-	home.setTerms(nodelabel.Terms{Refusals: []nodelabel.Refusal{{Owner: stmt.Key{99}, Reason: "unpaid\x1b[2J"}}})
-	c.run(20 * time.Minute)
-	c.wantServing(t, "db", 0)
-	spec := c.specs["db"]
-	word, reason := Status(c.world(c.node(home.id%3+1)), &spec)
-	if vm := home.vms[appspec.VMID("db", 0)]; vm == nil || vm.run || word != Failure || !strings.HasSuffix(reason, "refuses it: unpaid [2J") || home.claims[Slot{"db", 0}].Why().Code != codes.Refused {
+	home := c.Node(c.Holder("db", 0))
+	home.SetTerms(nodelabel.Terms{Refusals: []nodelabel.Refusal{{Owner: stmt.Key{99}, Reason: "unpaid\x1b[2J"}}})
+	c.Run(20 * time.Minute)
+	wantServing(c, t, "db", 0)
+	spec := c.Specs["db"]
+	word, reason := explain.Status(c.World(c.Node(home.ID%3+1)), &spec)
+	if vm := home.Vms[appspec.VMID("db", 0)]; vm == nil || vm.Run || word != explain.Failure || !strings.HasSuffix(reason, "refuses it: unpaid [2J") || home.Claims[plan.Slot{"db", 0}].Why().Code != codes.Refused {
 		t.Fatalf("%s: %q; the VM is %+v", word, reason, vm)
 	}
-	home.setTerms(nodelabel.Terms{})
-	c.run(time.Minute)
-	c.wantServing(t, "db", home.id)
+	home.SetTerms(nodelabel.Terms{})
+	c.Run(time.Minute)
+	wantServing(c, t, "db", home.ID)
 }
 
 func TestLimitsLeaveRoomForTheOperatorAndForOtherOwners(t *testing.T) {
-	c := newCluster(1)
+	c := plantest.NewCluster(1)
 	greedy, modest, operator := stmt.Key{50}, stmt.Key{51}, stmt.Key{52}
-	c.node(1).setTerms(nodelabel.Terms{Reserve: crdt.Resources{Memory: 1 << 30}, PerOwner: stmt.Quota{Memory: 2 << 30}, Operators: []stmt.Key{operator}})
+	c.Node(1).SetTerms(nodelabel.Terms{Reserve: crdt.Resources{Memory: 1 << 30}, PerOwner: stmt.Quota{Memory: 2 << 30}, Operators: []stmt.Key{operator}})
 	for _, step := range []struct {
 		owner stmt.Key
 		runs  int // of five instances with 512 MiB, on 4 GiB
@@ -133,16 +128,16 @@ func TestLimitsLeaveRoomForTheOperatorAndForOtherOwners(t *testing.T) {
 		var ids []string
 		for k := range 5 {
 			ids = append(ids, fmt.Sprint("i", step.owner[0], k))
-			c.ship(ids[k], 1, "p")
-			c.change(ids[k], "has an owner", func(s *appspec.Spec) { s.Owner = step.owner })
+			c.Ship(ids[k], 1, "p")
+			c.Change(ids[k], "has an owner", func(s *appspec.Spec) { s.Owner = step.owner })
 		}
-		c.run(time.Minute)
-		waiting := slices.DeleteFunc(ids, func(id string) bool { return c.holder(id, 0) != 0 })
+		c.Run(time.Minute)
+		waiting := slices.DeleteFunc(ids, func(id string) bool { return c.Holder(id, 0) != 0 })
 		if len(waiting) != 5-step.runs {
-			t.Fatalf("of owner %d, %v wait\n%s", step.owner[0], waiting, c.log.String())
+			t.Fatalf("of owner %d, %v wait\n%s", step.owner[0], waiting, c.Log.String())
 		}
-		spec := c.specs[waiting[0]]
-		if _, reason := Status(c.world(c.node(1)), &spec); !strings.Contains(reason, step.why) {
+		spec := c.Specs[waiting[0]]
+		if _, reason := explain.Status(c.World(c.Node(1)), &spec); !strings.Contains(reason, step.why) {
 			t.Errorf("owner %d reads: %s", step.owner[0], reason)
 		}
 	}
@@ -187,13 +182,13 @@ func TestTenThousandMembersMoveNoReplicaThatNamesItsHosts(t *testing.T) {
 		vouch, err := crdt.SignVouch(key, network, appspec.Vouch{Node: stmt.KeyOf(key), Seq: 1})
 		apply([][]byte{vouch}, err)
 	}
-	decide := func() Output {
-		in := Input{Self: stmt.KeyOf(host), World: WorldOf(state.View(), stmt.KeyOf(host), nil), Packs: map[string]PackStatus{pack: {State: Complete}}, Now: time.Hour}
+	decide := func() plan.Output {
+		in := plan.Input{Self: stmt.KeyOf(host), World: world.Of(state.View(), stmt.KeyOf(host), nil), Packs: map[string]plan.PackStatus{pack: {State: plan.Complete}}, Now: time.Hour}
 		in.World.IndexFor = in.Self
-		in.World = in.World.WithIndex(World{})
-		in.Timers = Plan(in).Timers
+		in.World = in.World.WithIndex(world.World{})
+		in.Timers = plan.Plan(in).Timers
 		in.Now += time.Hour
-		return Plan(in)
+		return plan.Plan(in)
 	}
 	join(host, 4<<30, 1, nodelabel.AcceptOf(false, []stmt.Key{stmt.KeyOf(owner)}))
 	before := decide()
@@ -217,17 +212,17 @@ func TestTenThousandMembersMoveNoReplicaThatNamesItsHosts(t *testing.T) {
 }
 
 func TestANamedHostReportsWhenNoLeavingNodeIsNeeded(t *testing.T) {
-	c := newCopySwarm(t, 2)
-	c.start(2)
-	c.change(func(s *appspec.Spec) { s.Operators, s.Leaving = c.keys(1), c.keys(2) })
-	c.pass(0)
-	if c.hosts[1].out.Claims[0].Release.Left != 0 {
+	c := plantest.NewCopySwarm(t, 2)
+	c.Start(2)
+	c.Change(func(s *appspec.Spec) { s.Operators, s.Leaving = c.Keys(1), c.Keys(2) })
+	c.Pass(0)
+	if c.Hosts[1].Out.Claims[0].Release.Left != 0 {
 		t.Fatal("n1 gives up a standby that is still in its record")
 	}
-	c.record(db0, 1, 1)
-	clear(c.hosts[2].copies)
-	c.pass(0)
-	if c.hosts[1].out.Claims[0].Release.Left != c.spec.LeavingTag() {
+	c.Record(plantest.Db0, 1, 1)
+	clear(c.Hosts[2].Copies)
+	c.Pass(0)
+	if c.Hosts[1].Out.Claims[0].Release.Left != c.Spec.LeavingTag() {
 		t.Errorf("n1 does not report the handover: %s", c)
 	}
 }

@@ -1,4 +1,4 @@
-package plan
+package plan_test
 
 import (
 	"testing"
@@ -6,6 +6,9 @@ import (
 
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/appspec"
+	"github.com/formthefog/formation/crdt/place/plan"
+	"github.com/formthefog/formation/crdt/place/plan/explain"
+	"github.com/formthefog/formation/crdt/place/plan/internal/plantest"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/internal/codes"
 )
@@ -26,11 +29,11 @@ func TestStoredNamesAndTokensStay(t *testing.T) {
 	if got, want := appspec.Incarnation(&s, s.Pack), "iektxac454gonb35"; got != want {
 		t.Errorf("incarnation %q, was %q", got, want)
 	}
-	if got, want := RestartToken(&s), uint64(3555384802388642722); got != want {
+	if got, want := plan.RestartToken(&s), uint64(3555384802388642722); got != want {
 		t.Errorf("the restart token is %d, but stored VMs have %d", got, want)
 	}
 	s.Partition = appspec.PartitionFence
-	if got, want := RestartToken(&s), uint64(16127570937677171844); got != want {
+	if got, want := plan.RestartToken(&s), uint64(16127570937677171844); got != want {
 		t.Errorf("the restart token of a leased instance is %d, but stored VMs have %d", got, want)
 	}
 }
@@ -51,7 +54,7 @@ func TestOwnerNamesTheDisk(t *testing.T) {
 		if got := appspec.Incarnation(&s, s.Pack); got != present {
 			t.Errorf("%s: the disk name changed to %q from %q", what, got, present)
 		}
-		if same := RestartToken(&s) == RestartToken(&next); same != (what == "nothing") {
+		if same := plan.RestartToken(&s) == plan.RestartToken(&next); same != (what == "nothing") {
 			t.Errorf("%s: restart token changed: %v, want the opposite", what, !same)
 		}
 	}
@@ -78,39 +81,39 @@ func TestOwnerNamesTheDisk(t *testing.T) {
 // A disk cannot shrink, and a VM does not reboot for such a request. Other changes still reach it,
 // and its claim reports the disk's real size.
 func TestDiskDoesNotShrink(t *testing.T) {
-	c := newCluster(1)
-	c.ship("web", 1, "p1")
-	c.change("web", "names its disk", func(s *appspec.Spec) { s.NameDisk("data") })
-	c.run(10 * time.Second)
-	vm := c.node(1).vms[appspec.VMID("web", 0)]
-	reason := func() string { return c.node(1).claims[Slot{"web", 0}].Reason }
+	c := plantest.NewCluster(1)
+	c.Ship("web", 1, "p1")
+	c.Change("web", "names its disk", func(s *appspec.Spec) { s.NameDisk("data") })
+	c.Run(10 * time.Second)
+	vm := c.Node(1).Vms[appspec.VMID("web", 0)]
+	reason := func() string { return c.Node(1).Claims[plan.Slot{"web", 0}].Reason }
 	const why = "its disk stays at 5 GiB: a disk cannot become smaller (2 GiB)"
 
-	c.change("web", "wants 2 GiB of disk", func(s *appspec.Spec) { s.DiskBytes = 2 << 30 })
-	c.run(10 * time.Second)
-	if vm.boots != 1 || reason() != reasonChangeRefused+why {
-		t.Errorf("booted %d times, %q", vm.boots, reason())
+	c.Change("web", "wants 2 GiB of disk", func(s *appspec.Spec) { s.DiskBytes = 2 << 30 })
+	c.Run(10 * time.Second)
+	if vm.Boots != 1 || reason() != plan.ReasonChangeRefused+why {
+		t.Errorf("booted %d times, %q", vm.Boots, reason())
 	}
-	c.change("web", "restarts", func(s *appspec.Spec) { s.Restart++ })
-	c.run(10 * time.Second)
-	if got := c.node(1).vms[appspec.VMID("web", 0)]; got != vm || vm.boots != 2 {
-		t.Errorf("after a restart: %d boots, same disk: %v; want 2 boots on the same disk", vm.boots, got == vm)
+	c.Change("web", "restarts", func(s *appspec.Spec) { s.Restart++ })
+	c.Run(10 * time.Second)
+	if got := c.Node(1).Vms[appspec.VMID("web", 0)]; got != vm || vm.Boots != 2 {
+		t.Errorf("after a restart: %d boots, same disk: %v; want 2 boots on the same disk", vm.Boots, got == vm)
 	}
-	c.ship("web", 1, "p2") // and 5 GiB again
-	c.run(20 * time.Second)
-	if got := c.node(1).vms[appspec.VMID("web", 0)]; got != vm || vm.boots != 3 || reason() != "" {
-		t.Errorf("with another pack: %d boots, same disk: %v, reason %q; want 3 boots on the same disk and no reason", vm.boots, got == vm, reason())
+	c.Ship("web", 1, "p2") // and 5 GiB again
+	c.Run(20 * time.Second)
+	if got := c.Node(1).Vms[appspec.VMID("web", 0)]; got != vm || vm.Boots != 3 || reason() != "" {
+		t.Errorf("with another pack: %d boots, same disk: %v, reason %q; want 3 boots on the same disk and no reason", vm.Boots, got == vm, reason())
 	}
-	for _, b := range append(c.bad, c.settled()...) {
+	for _, b := range append(c.Bad, c.Settled()...) {
 		t.Error(b)
 	}
 }
 
 func TestVolumesThatOutgrewTheirReleaseHaveACode(t *testing.T) {
 	c := newQuotaSwarm(t, 12)
-	c.ship("small", 2, 1)
-	c.expect(0, "n1: running hold")
-	if word, reason, code := StatusWithCode(c.world(), &c.spec); word != Success || code != codes.KeepsSize {
+	ship(c, "small", 2, 1)
+	c.Expect(0, "n1: running hold")
+	if word, reason, code := explain.StatusWithCode(c.World(), &c.Spec); word != explain.Success || code != codes.KeepsSize {
 		t.Errorf("the status is %s %s: %s", word, code, reason)
 	}
 }
@@ -119,22 +122,22 @@ func TestVolumesThatOutgrewTheirReleaseHaveACode(t *testing.T) {
 // their state. Its mesh peers must keep it until then, or the release would cut its connections at
 // once.
 func TestReleaseKeepsOldVMOnTheMesh(t *testing.T) {
-	w, s := world3()
+	w, s := plantest.World3()
 	s.Replicas = 1
-	was := VMStatus{Incarnation: appspec.Incarnation(s, s.Pack), Restart: RestartToken(s), Phase: VMRunning, Ready: true, Booted: true,
+	was := plan.VMStatus{Incarnation: appspec.Incarnation(s, s.Pack), Restart: plan.RestartToken(s), Phase: plan.VMRunning, Ready: true, Booted: true,
 		StartedAt: 10, ReadyAt: 12, MeshKey: "old", SSHHostKey: "host-old"}
-	w.Claims["web"] = []crdt.Claim{claimOf(1, 0, crdt.ClaimRunning, true)}
+	w.Claims["web"] = []crdt.Claim{plantest.ClaimOf(1, 0, crdt.ClaimRunning, true)}
 	s.Pack, s.Generation = "p2", s.Generation+1
-	in := Input{Self: stmt.Key{1}, World: w, Packs: map[string]PackStatus{"p1": {State: Complete}, "p2": {State: Complete}}}
+	in := plan.Input{Self: stmt.Key{1}, World: w, Packs: map[string]plan.PackStatus{"p1": {State: plan.Complete}, "p2": {State: plan.Complete}}}
 	stops, stopped, failed := was, was, was
-	stops.Phase, stops.Ready = VMStopping, false
-	stopped.Phase, failed.Phase = VMStopped, VMFailed
-	boots := VMStatus{Incarnation: appspec.Incarnation(s, s.Pack), Restart: RestartToken(s), Phase: VMLaunching, StartedAt: 90}
+	stops.Phase, stops.Ready = plan.VMStopping, false
+	stopped.Phase, failed.Phase = plan.VMStopped, plan.VMFailed
+	boots := plan.VMStatus{Incarnation: appspec.Incarnation(s, s.Pack), Restart: plan.RestartToken(s), Phase: plan.VMLaunching, StartedAt: 90}
 	serves := boots
-	serves.Phase, serves.Ready, serves.Booted, serves.MeshKey = VMRunning, true, true, "new"
+	serves.Phase, serves.Ready, serves.Booted, serves.MeshKey = plan.VMRunning, true, true, "new"
 	for _, tc := range []struct {
 		name  string
-		vm    VMStatus
+		vm    plan.VMStatus
 		key   string
 		ready bool
 	}{
@@ -145,8 +148,8 @@ func TestReleaseKeepsOldVMOnTheMesh(t *testing.T) {
 		{"the new VM is booting", boots, "", false},
 		{"the new VM serves", serves, "new", true},
 	} {
-		in.VMs = map[string]VMStatus{"web-0": tc.vm}
-		out := Plan(in)
+		in.VMs = map[string]plan.VMStatus{"web-0": tc.vm}
+		out := plan.Plan(in)
 		if len(out.Claims) != 1 || len(out.VMs) != 1 || out.VMs[0].Pack != "p2" || !out.VMs[0].Run {
 			t.Fatalf("%s: claims %+v, VMs %+v", tc.name, out.Claims, out.VMs)
 		}

@@ -4,20 +4,10 @@ import (
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/lease/leasing"
+	"github.com/formthefog/formation/crdt/place/plan/internal/wording"
 	"github.com/formthefog/formation/internal/codes"
 	"github.com/formthefog/formation/internal/lists"
 )
-
-// activeSpec returns s with Replicas set to the number of replicas that run. Under PARTITION fence only one
-// runs. The others are standbys, which keep the pack and have no claim.
-func activeSpec(s *appspec.Spec) *appspec.Spec {
-	if s.Partition != appspec.PartitionFence || s.Replicas <= 1 {
-		return s
-	}
-	one := *s
-	one.Replicas = 1
-	return &one
-}
 
 // requestLease adds the lease of s to those that this node requests or renews.
 func (p *planner) requestLease(s *appspec.Spec, c crdt.Claim) {
@@ -43,7 +33,7 @@ func (p *planner) awaitLease(s *appspec.Spec, c crdt.Claim, vm VMStatus, exists 
 		p.out.VMs = append(p.out.VMs, unchangedVM(c, vm, false))
 	}
 	c.Phase = crdt.ClaimLaunching
-	setReason(&c, codes.AwaitsLease, reasonAwaitsLease+withSeparator(": ", lease.Reason))
+	setReason(&c, codes.AwaitsLease, reasonAwaitsLease+wording.WithSeparator(": ", lease.Reason))
 	clearVMState(&c, vm)
 	p.out.Claims = append(p.out.Claims, c)
 	return true

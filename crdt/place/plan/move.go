@@ -6,6 +6,7 @@ import (
 
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/appspec"
+	"github.com/formthefog/formation/crdt/place/plan/world"
 	"github.com/formthefog/formation/internal/codes"
 )
 
@@ -34,7 +35,7 @@ func (p *planner) tryMove(s *appspec.Spec, claims []crdt.Claim, busy bool) bool 
 	if p.Hysteresis < 0 || busy || !p.acceptsOwner(s) {
 		return false
 	}
-	to, from, ok := p.survey.findMove(s, claims)
+	to, from, ok := p.survey.FindMove(s, claims)
 	if !ok || to != p.Self || !p.HasRoom(p.self, s) {
 		return false
 	}
@@ -83,12 +84,12 @@ func (p *planner) abandonFailedMove(s *appspec.Spec, c crdt.Claim, holders []crd
 	return false
 }
 
-func (t Timers) liveTries(w World) map[string]int {
+func (t Timers) liveTries(w world.World) map[string]int {
 	out := map[string]int{}
 	if len(t.Tries) == 0 {
 		return out
 	}
-	live := w.instanceExists()
+	live := w.InstanceExists()
 	for id, n := range t.Tries { // any order: entries are independent
 		if n > 0 && live(id) {
 			out[id] = n

@@ -7,6 +7,7 @@ import (
 
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/appspec"
+	"github.com/formthefog/formation/crdt/place/plan/world"
 	"github.com/formthefog/formation/crdt/stmt"
 )
 
@@ -45,23 +46,23 @@ func (p *planner) moveOfNewClaim(s *appspec.Spec, claims []crdt.Claim, slot int)
 	case last.Move.ID != "":
 		return last.Move
 	}
-	return crdt.MoveResult{ID: move.ID, Failed: fmt.Sprintf("the replica went to %s instead", p.World.nodeName(p.Self))}
+	return crdt.MoveResult{ID: move.ID, Failed: fmt.Sprintf("the replica went to %s instead", p.World.NodeName(p.Self))}
 }
 
 // moveTarget returns the node that should claim a slot without copies for a move, or why there is none.
 func (p *planner) moveTarget(s *appspec.Spec, slot int, move appspec.Move) (target stmt.Key, failure string) {
-	d := copiedSlot{slot: slot}
-	hasData := slices.ContainsFunc(p.World.slotHolders(s, p.World.Claims[s.ID], slot), hasWrittenData)
-	if why := MoveRefusal(s, hasData); why != "" {
+	d := world.CopiedSlot{Slot: slot}
+	hasData := slices.ContainsFunc(p.World.SlotHolders(s, p.World.Claims[s.ID], slot), world.HasWrittenData)
+	if why := world.MoveRefusal(s, hasData); why != "" {
 		return target, why
 	}
 	if !move.To.IsZero() {
 		if why := p.targetRefusal(s, d, move.To); why != "" {
-			return target, p.World.nodeName(move.To) + " " + why
+			return target, p.World.NodeName(move.To) + " " + why
 		}
 		return move.To, ""
 	}
-	for i := range p.World.rankedNodes(s, func(n *crdt.Node) bool { return p.targetRefusal(s, d, n.Key) == "" }) {
+	for i := range p.World.RankedNodes(s, func(n *crdt.Node) bool { return p.targetRefusal(s, d, n.Key) == "" }) {
 		return p.World.Nodes[i].Key, ""
 	}
 	return target, "no other node can run it"
@@ -79,7 +80,7 @@ func (p *planner) noteOrderedMove(s *appspec.Spec, claims []crdt.Claim, c *crdt.
 	case move.To == p.Self:
 		failure = ""
 	case at >= 0: // this counts only if the slot returns to this claim
-		failure = "it did not become ready on " + p.World.nodeName(claims[at].Node)
+		failure = "it did not become ready on " + p.World.NodeName(claims[at].Node)
 	case failure != "":
 	case p.hasLasted(CopyTimer{Slot: Slot{s.ID, c.Slot}, Kind: timerPreparing}, claimLimit):
 		failure = "no node has claimed it within " + FormatDuration(claimLimit)
@@ -96,7 +97,7 @@ func (p *planner) claimOrderedMove(s *appspec.Spec, claims []crdt.Claim, busy bo
 		return false
 	}
 	for slot := range s.Replicas {
-		move, from, ok := p.World.unclaimedMove(s, claims, slot)
+		move, from, ok := p.World.UnclaimedMove(s, claims, slot)
 		if !ok || p.IsCopied(s, slot) {
 			continue
 		}
@@ -110,18 +111,4 @@ func (p *planner) claimOrderedMove(s *appspec.Spec, claims []crdt.Claim, busy bo
 		return true
 	}
 	return false
-}
-
-// unclaimedMove returns the move of a slot without copies, and the holder's claim, if the move awaits a
-// new claim.
-func (w World) unclaimedMove(s *appspec.Spec, claims []crdt.Claim, slot int) (move appspec.Move, from crdt.Claim, ok bool) {
-	move, ordered := s.Moves[slot]
-	if !ordered || s.HasCopies() || slices.ContainsFunc(claims, func(c crdt.Claim) bool { return c.Slot == slot && c.Move.ID == move.ID }) {
-		return move, from, false
-	}
-	holders := w.slotHolders(s, claims, slot)
-	if len(holders) == 0 {
-		return move, from, false
-	}
-	return move, holders[0], true
 }

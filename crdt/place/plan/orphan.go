@@ -4,17 +4,18 @@ import (
 	"strings"
 	"time"
 
+	"github.com/formthefog/formation/crdt/place/plan/world"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/internal/codes"
 )
 
 // planOrphans releases the VMs and claims of instances that no longer exist.
 func (p *planner) planOrphans() {
-	live := p.World.instanceExists()
+	live := p.World.InstanceExists()
 	p.oldClaims = p.World.Own(p.Self)
 	for _, c := range p.oldClaims {
 		if !live(c.Instance) {
-			p.releaseClaim(c, codes.Released, p.World.removalReason(c))
+			p.releaseClaim(c, codes.Released, removalReason(p.World, c))
 		}
 	}
 	p.planOrphanParts(live)
@@ -26,8 +27,8 @@ func (p *planner) planOrphans() {
 }
 
 // knownVMs returns the VMs whose instance is known, or was known earlier.
-func (t Timers) knownVMs(w World, self stmt.Key, vms map[string]VMStatus) map[string]bool {
-	live, own := w.instanceExists(), map[string]bool{}
+func (t Timers) knownVMs(w world.World, self stmt.Key, vms map[string]VMStatus) map[string]bool {
+	live, own := w.InstanceExists(), map[string]bool{}
 	for _, c := range w.Own(self) {
 		own[c.Instance] = true
 	}
@@ -54,7 +55,7 @@ func (p *planner) planStrayVM(id string) {
 	p.out.VMs = append(p.out.VMs, unclaimedVM(id, p.VMs[id], true))
 }
 
-// unclaimedVM keeps a VM as it is, without reference to a claim. It stops the VM unless mayRun.
+// unclaimedVM keeps a VM as it is, without reference to a claim. It stops the VM unless MayRun.
 func unclaimedVM(id string, vm VMStatus, mayRun bool) VM {
 	return VM{ID: id, Run: mayRun && vm.Phase != VMStopped, Incarnation: vm.Incarnation, Restart: vm.Restart, Keep: true}
 }

@@ -5,6 +5,7 @@ import (
 
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/appspec"
+	"github.com/formthefog/formation/crdt/place/plan/world"
 	"github.com/formthefog/formation/crdt/stmt"
 )
 
@@ -44,7 +45,7 @@ type Turn struct {
 
 // OutlookOf tells what a node expects for s, according to in.Timers. It judges claims as World.WithoutStale shows them.
 func OutlookOf(in Input, s *appspec.Spec) Outlook {
-	s = activeSpec(s)
+	s = world.ActiveSpec(s)
 	p := newPlanner(in)
 	out := Outlook{Budget: Budget{Moves: len(p.out.Timers.Moves), Window: p.Hysteresis}, Slots: make([]SlotOutlook, s.Replicas)}
 	for _, r := range p.out.Timers.Repairs {
@@ -54,14 +55,14 @@ func OutlookOf(in Input, s *appspec.Spec) Outlook {
 		out.Budget.RepairBytes += r.Bytes
 	}
 	claims := p.World.WithoutStale(p.World.Claims[s.ID])
-	_, out.Held = p.survey.findVacantSlots(s, claims)
+	_, out.Held = p.survey.FindVacantSlots(s, claims)
 	for slot := range out.Slots {
 		out.Slots[slot] = SlotOutlook{IsCopied: p.IsCopied(s, slot), AwaitsHandover: p.awaitsEarlierHandover(s, claims, slot)}
 	}
-	for _, v := range p.survey.findVacancies(s, claims) {
-		out.Slots[v.slot].Turns, out.Slots[v.slot].Interval = p.scheduleTurns(s, claims, v)
+	for _, v := range p.survey.FindVacancies(s, claims) {
+		out.Slots[v.Slot].Turns, out.Slots[v.Slot].Interval = p.scheduleTurns(s, claims, v)
 	}
-	if to, from, ok := p.survey.findMove(s, claims); ok && p.Hysteresis >= 0 {
+	if to, from, ok := p.survey.FindMove(s, claims); ok && p.Hysteresis >= 0 {
 		move := Turn{Node: to}
 		if to == p.Self {
 			move.Due = p.moveDue(s, from.Slot)
@@ -71,9 +72,9 @@ func OutlookOf(in Input, s *appspec.Spec) Outlook {
 	return out
 }
 
-func (p *planner) scheduleTurns(s *appspec.Spec, claims []crdt.Claim, v vacancy) (turns []Turn, interval time.Duration) {
-	start, delay, interval := p.takeoverSchedule(s, claims, v.slot)
-	for i, k := range v.turns {
+func (p *planner) scheduleTurns(s *appspec.Spec, claims []crdt.Claim, v world.Vacancy) (turns []Turn, interval time.Duration) {
+	start, delay, interval := p.takeoverSchedule(s, claims, v.Slot)
+	for i, k := range v.Turns {
 		due := start + delay + time.Duration(i)*interval
 		if k == p.Self && delay > 0 {
 			due = max(due, p.repairDue(true, s.Pack))

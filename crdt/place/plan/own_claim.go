@@ -8,6 +8,7 @@ import (
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/place"
+	"github.com/formthefog/formation/crdt/place/plan/world"
 	"github.com/formthefog/formation/internal/codes"
 )
 
@@ -18,8 +19,8 @@ func (p *planner) planOwnClaim(s *appspec.Spec, claims []crdt.Claim, c crdt.Clai
 	case kept:
 		p.releaseClaim(c, codes.Released, reasonSecondSlot)
 		return false
-	case unsupportedReason(s) != "":
-		p.releaseClaim(c, codes.Unsupported, unsupportedReason(s))
+	case world.UnsupportedReason(s) != "":
+		p.releaseClaim(c, codes.Unsupported, world.UnsupportedReason(s))
 		return false
 	case why.text != "":
 		return p.planProhibited(s, claims, c, why)
@@ -34,10 +35,10 @@ func (p *planner) planOwnClaim(s *appspec.Spec, claims []crdt.Claim, c crdt.Clai
 	if why := place.OutOfBounds(*s); why != "" && s.Phase != appspec.PhaseStopped {
 		return p.refuseChange(s, c, why)
 	}
-	if over := p.survey.excessOf(s, c.Slot); over.change {
-		return p.refuseChange(s, c, over.why)
-	} else if over.why != "" {
-		p.releaseClaim(c, codes.OverQuota, over.why)
+	if over := p.survey.ExcessOf(s, c.Slot); over.Change {
+		return p.refuseChange(s, c, over.Why)
+	} else if over.Why != "" {
+		p.releaseClaim(c, codes.OverQuota, over.Why)
 		return false
 	}
 	if c.Phase == crdt.ClaimDraining {
@@ -48,8 +49,8 @@ func (p *planner) planOwnClaim(s *appspec.Spec, claims []crdt.Claim, c crdt.Clai
 		p.haltForMinority(s, c, why)
 		return true
 	}
-	holders := p.World.slotHolders(s, claims, c.Slot)
-	if vm, exists := p.VMs[appspec.VMID(c.Instance, c.Slot)]; exists && len(holders) > 0 && p.World.isPausedByDisk(s, c) {
+	holders := p.World.SlotHolders(s, claims, c.Slot)
+	if vm, exists := p.VMs[appspec.VMID(c.Instance, c.Slot)]; exists && len(holders) > 0 && p.World.IsPausedByDisk(s, c) {
 		p.keep[c.Pack] = true // the claim stays as it is, so that a few free blocks do not move the replica back
 		p.out.Claims, p.out.VMs = append(p.out.Claims, c), append(p.out.VMs, unchangedVM(c, vm, true))
 		return true
@@ -79,9 +80,9 @@ func (p *planner) planOwnClaim(s *appspec.Spec, claims []crdt.Claim, c crdt.Clai
 	p.settleWhenDue(s, claims, &p.out.Claims[len(p.out.Claims)-1])
 	if o := &p.out.Claims[len(p.out.Claims)-1]; p.self != nil && p.self.Draining && o.Ready && o.Reason == "" {
 		setReason(o, codes.NodeDraining, reasonDraining)
-		if !hasVolumes(s) && hasWrittenData(*o) {
+		if !world.HasVolumes(s) && world.HasWrittenData(*o) {
 			setReason(o, codes.NodeDraining, reasonDrainingData)
-		} else if p.World.isPinnedByVolumes(s, *o) {
+		} else if p.World.IsPinnedByVolumes(s, *o) {
 			setReason(o, codes.NodeDraining, reasonDrainingVolumes)
 		}
 	}
@@ -91,14 +92,14 @@ func (p *planner) planOwnClaim(s *appspec.Spec, claims []crdt.Claim, c crdt.Clai
 // planSurplus decides about a claim that the holder's claim supersedes. The replica serves until
 // the holder's is ready, unless that one has data, which further writes here would split. It reports whether this node keeps its claim.
 func (p *planner) planSurplus(s *appspec.Spec, c, holder crdt.Claim) bool {
-	if c.Phase == crdt.ClaimFailed && !isOutdatedFailure(s, c) && !holder.Ready {
+	if c.Phase == crdt.ClaimFailed && !world.IsOutdatedFailure(s, c) && !holder.Ready {
 		// Keep the failed claim until the slot is served elsewhere. Otherwise nodes that fail alike
 		// would pass the slot around forever.
 		p.keepFailedClaim(c)
 		return true
 	}
 	vm := p.VMs[appspec.VMID(c.Instance, c.Slot)]
-	awaitsHolder := !holder.Ready && !hasWrittenData(holder) && !needsOnlyLease(s, holder)
+	awaitsHolder := !holder.Ready && !world.HasWrittenData(holder) && !needsOnlyLease(s, holder)
 	if vm.Ready && awaitsHolder && s.Phase != appspec.PhaseStopped {
 		if s.Partition == appspec.PartitionFence {
 			p.requestLease(s, c)
@@ -111,7 +112,7 @@ func (p *planner) planSurplus(s *appspec.Spec, c, holder crdt.Claim) bool {
 		return true
 	}
 	p.recordReason(p.supersededDecision(s, c, holder))
-	p.releaseClaim(c, codes.Released, fmt.Sprintf(reasonSurplus, p.World.nodeName(holder.Node)))
+	p.releaseClaim(c, codes.Released, fmt.Sprintf(reasonSurplus, p.World.NodeName(holder.Node)))
 	p.awaitLastWord(s, c)
 	return false
 }
@@ -119,11 +120,11 @@ func (p *planner) planSurplus(s *appspec.Spec, c, holder crdt.Claim) bool {
 // anotherFailedLater reports whether another live node failed at the slot after this one. That node
 // then does the retrying.
 func (p *planner) anotherFailedLater(s *appspec.Spec, claims []crdt.Claim, c crdt.Claim) bool {
-	if isOutdatedFailure(s, c) {
+	if world.IsOutdatedFailure(s, c) {
 		return false
 	}
 	return slices.ContainsFunc(claims, func(o crdt.Claim) bool {
-		return o.Slot == c.Slot && o.Node != c.Node && o.Phase == crdt.ClaimFailed && !isOutdatedFailure(s, o) && !p.World.isDead(o.Node) &&
+		return o.Slot == c.Slot && o.Node != c.Node && o.Phase == crdt.ClaimFailed && !world.IsOutdatedFailure(s, o) && !p.World.IsDead(o.Node) &&
 			cmp.Or(cmp.Compare(o.Generation, c.Generation), o.Node.Compare(c.Node)) > 0
 	})
 }
@@ -140,10 +141,14 @@ func (p *planner) releaseClaim(c crdt.Claim, code codes.Code, reason string) {
 	if _, recorded := p.reasons[slot]; !recorded {
 		p.recordReason(Decision{Slot: slot, Reason: reason})
 	}
-	if vm, exists := p.VMs[appspec.VMID(c.Instance, c.Slot)]; !exists || vm.Phase == VMStopped && p.World.isUnwritable(p.Self) {
+	if vm, exists := p.VMs[appspec.VMID(c.Instance, c.Slot)]; !exists || vm.Phase == VMStopped && p.World.IsUnwritable(p.Self) {
 		return
 	}
 	c.Phase, c.Ready = crdt.ClaimDraining, false
 	setReason(&c, code, reason)
 	p.out.Claims = append(p.out.Claims, c)
+}
+
+func compareSlots(a, b crdt.Claim) int {
+	return cmp.Or(cmp.Compare(a.Instance, b.Instance), cmp.Compare(a.Slot, b.Slot))
 }

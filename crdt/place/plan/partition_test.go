@@ -1,4 +1,4 @@
-package plan
+package plan_test
 
 import (
 	"slices"
@@ -7,121 +7,112 @@ import (
 
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/appspec"
+	"github.com/formthefog/formation/crdt/place/plan"
+	"github.com/formthefog/formation/crdt/place/plan/explain"
+	"github.com/formthefog/formation/crdt/place/plan/internal/plantest"
 	"github.com/formthefog/formation/crdt/stmt"
 )
 
-// shipWithContract ships an instance under a partition contract, with the given nodes as voters.
-func (c *cluster) shipWithContract(contract, id string, replicas int, voters ...int) {
-	c.ship(id, replicas, "p1")
-	s := c.specs[id]
-	s.Partition = contract
-	for _, v := range voters {
-		s.Voters = append(s.Voters, c.node(v).key)
-	}
-	c.specs[id] = s
-	c.logf("its contract is %s, its voters n%v", contract, voters)
-}
-
 // others returns all nodes except the given ones.
-func (c *cluster) others(ids ...int) (out []int) {
-	for _, n := range c.nodes {
-		if !slices.Contains(ids, n.id) {
-			out = append(out, n.id)
+func others(c *plantest.Cluster, ids ...int) (out []int) {
+	for _, n := range c.Nodes {
+		if !slices.Contains(ids, n.ID) {
+			out = append(out, n.ID)
 		}
 	}
 	return out
 }
 
 // outageOfVoters stops the voters 1, 2 and 3 for a minute, except for one node.
-func (c *cluster) outageOfVoters(except int) {
-	for _, id := range c.others(except) {
+func outageOfVoters(c *plantest.Cluster, except int) {
+	for _, id := range others(c, except) {
 		if id <= 3 {
-			c.kill(id, false)
+			c.Kill(id, false)
 		}
 	}
-	c.leasedRun(time.Minute)
-	for _, id := range c.others(except) {
+	leasedRun(c, time.Minute)
+	for _, id := range others(c, except) {
 		if id <= 3 {
-			c.start(id)
+			c.Start(id)
 		}
 	}
-	c.leasedRun(time.Minute)
+	leasedRun(c, time.Minute)
 }
 
 func TestStopMinority(t *testing.T) {
-	ship := func(c *cluster, replicas int) {
-		c.shipWithContract(appspec.PartitionStopMinority, "web", replicas, 1, 2, 3)
-		c.run(10 * time.Second)
+	ship := func(c *plantest.Cluster, replicas int) {
+		c.ShipWithContract(appspec.PartitionStopMinority, "web", replicas, 1, 2, 3)
+		c.Run(10 * time.Second)
 	}
 	checkScenarios(t, []scenario{
-		{"stop-minority-cut-off", 4, func(c *cluster) {
+		{name: "stop-minority-cut-off", nodes: 4, run: func(c *plantest.Cluster) {
 			ship(c, 1)
-			holder := c.holder("web", 0)
-			disk := c.node(holder).vms["web-0"]
-			c.split([]int{holder}, c.others(holder))
-			c.run(detect + 500*time.Millisecond)
-			if vm := c.node(holder).vms["web-0"]; vm != disk || vm.run {
-				c.violate("the minority runs on, or lost its disk: %+v", vm)
+			holder := c.Holder("web", 0)
+			disk := c.Node(holder).Vms["web-0"]
+			c.Split([]int{holder}, others(c, holder))
+			c.Run(plantest.Detect + 500*time.Millisecond)
+			if vm := c.Node(holder).Vms["web-0"]; vm != disk || vm.Run {
+				c.Violate("the minority runs on, or lost its disk: %+v", vm)
 			}
-			c.run(40 * time.Second)
-			if h := c.holder("web", 0); h == holder || h == 0 {
-				c.violate("n%d holds the slot", h)
+			c.Run(40 * time.Second)
+			if h := c.Holder("web", 0); h == holder || h == 0 {
+				c.Violate("n%d holds the slot", h)
 			}
-			c.heal()
-			c.run(30 * time.Second)
+			c.Heal()
+			c.Run(30 * time.Second)
 		}},
-		{"stop-minority-comes-back", 3, func(c *cluster) {
+		{name: "stop-minority-comes-back", nodes: 3, run: func(c *plantest.Cluster) {
 			ship(c, 1)
-			holder := c.holder("web", 0)
-			c.split([]int{1}, []int{2}, []int{3})
-			c.run(60 * time.Second)
+			holder := c.Holder("web", 0)
+			c.Split([]int{1}, []int{2}, []int{3})
+			c.Run(60 * time.Second)
 			for id := range 3 {
-				for _, vm := range c.node(id + 1).vms {
-					if vm.run {
-						c.violate("n%d runs it, and sees nobody", id+1)
+				for _, vm := range c.Node(id + 1).Vms {
+					if vm.Run {
+						c.Violate("n%d runs it, and sees nobody", id+1)
 					}
 				}
 			}
-			c.heal()
-			c.run(20 * time.Second)
-			if h := c.holder("web", 0); h != holder {
-				c.violate("n%d runs it, not n%d, which kept the disk", h, holder)
+			c.Heal()
+			c.Run(20 * time.Second)
+			if h := c.Holder("web", 0); h != holder {
+				c.Violate("n%d runs it, not n%d, which kept the disk", h, holder)
 			}
 		}},
-		{"stop-minority-without-its-voters", 5, func(c *cluster) {
+		{name: "stop-minority-without-its-voters", nodes: 5, run: func(c *plantest.Cluster) {
 			// The larger side has only one of three voters, so its size does not help.
-			c.shipWithContract(appspec.PartitionStopMinority, "web", 2, 1, 2, 3)
-			c.run(10 * time.Second)
-			c.split([]int{1, 2}, []int{3, 4, 5})
-			c.run(40 * time.Second)
+			c.ShipWithContract(appspec.PartitionStopMinority, "web", 2, 1, 2, 3)
+			c.Run(10 * time.Second)
+			c.Split([]int{1, 2}, []int{3, 4, 5})
+			c.Run(40 * time.Second)
 			for _, id := range []int{3, 4, 5} {
-				for _, vm := range c.node(id).vms {
-					if vm.run {
-						c.violate("n%d runs it, and sees one voter", id)
+				for _, vm := range c.Node(id).Vms {
+					if vm.Run {
+						c.Violate("n%d runs it, and sees one voter", id)
 					}
 				}
 			}
-			c.heal()
-			c.run(60 * time.Second)
+			c.Heal()
+			c.Run(60 * time.Second)
 		}},
-		{"stop-minority-voters-return", 6, func(c *cluster) {
+		{name: "stop-minority-voters-return", nodes: 6, run: func(c *plantest.Cluster) {
 			ship(c, 1)
-			holder := c.holder("web", 0)
-			vm := c.node(holder).vms["web-0"]
-			c.outageOfVoters(holder)
-			if h := c.holder("web", 0); h != holder || !vm.run || c.node(holder).vms["web-0"] != vm {
-				c.violate("n%d runs it, not n%d, which lived all along and has the disk", h, holder)
+			holder := c.Holder("web", 0)
+			vm := c.Node(holder).Vms["web-0"]
+			outageOfVoters(c, holder)
+			if h := c.Holder("web", 0); h != holder || !vm.Run || c.Node(holder).Vms["web-0"] != vm {
+				c.Violate("n%d runs it, not n%d, which lived all along and has the disk", h, holder)
 			}
 		}},
-		{"stop-minority-restarts-there", 3, func(c *cluster) {
+		{name: "stop-minority-restarts-there", nodes: 3, run: func(c *plantest.Cluster) {
 			ship(c, 1)
-			holder := c.holder("web", 0)
-			c.kill(holder, false)
-			c.run(2 * time.Second)
-			c.start(holder)
-			c.run(10 * time.Second)
-			if vm := c.node(holder).vms["web-0"]; vm == nil || vm.boots != 1 {
-				c.violate("a restart stopped the VM: %+v", vm)
+			holder := c.Holder("web", 0)
+			c.Kill(holder, false)
+			c.Run(2 * time.Second)
+			c.Start(holder)
+			c.Run(10 * time.Second)
+			if vm := c.Node(holder).Vms["web-0"]; vm == nil || vm.Boots != 1 {
+				c.Violate("a restart stopped the VM: %+v", vm)
 			}
 		}},
 	})
@@ -134,31 +125,15 @@ func TestContractsThatCannotBeKept(t *testing.T) {
 		appspec.PartitionStopMinority: "partition contract stop-minority needs voters, and none are signed",
 		"quorum":                      `partition contract "quorum" is not known to this version`,
 	} {
-		c := newCluster(3)
-		c.shipWithContract(contract, "web", 1)
-		c.run(20 * time.Second)
-		s := c.specs["web"]
-		if word, reason := Status(c.world(c.node(1)), &s); word != Failure || reason != want {
+		c := plantest.NewCluster(3)
+		c.ShipWithContract(contract, "web", 1)
+		c.Run(20 * time.Second)
+		s := c.Specs["web"]
+		if word, reason := explain.Status(c.World(c.Node(1)), &s); word != explain.Failure || reason != want {
 			t.Errorf("%s: %s, %s", contract, word, reason)
 		}
-		if h := c.holder("web", 0); h != 0 {
+		if h := c.Holder("web", 0); h != 0 {
 			t.Errorf("%s: n%d holds the slot, want no holder", contract, h)
-		}
-	}
-}
-
-// The status on a side that sees too few voters says so.
-func TestStatusOfTheMinority(t *testing.T) {
-	c := newCluster(3)
-	c.shipWithContract(appspec.PartitionStopMinority, "web", 1, 1, 2, 3)
-	c.run(10 * time.Second)
-	c.split([]int{1}, []int{2, 3})
-	c.run(60 * time.Second)
-	s := c.specs["web"]
-	for id, want := range map[int]string{1: "PENDING this side of the partition sees 1 of 3 voters, too few to run it here; it runs on the side with the majority, if there is one", 2: "SUCCESS "} {
-		word, reason := Status(c.world(c.node(id)), &s)
-		if got := word + " " + reason; got != want {
-			t.Errorf("on n%d: %s, want %s", id, got, want)
 		}
 	}
 }
@@ -166,10 +141,10 @@ func TestStatusOfTheMinority(t *testing.T) {
 // A node whose state is not synchronised stops the replicas whose voters are dead, and keeps the
 // rest. Voters that it has not heard from yet do not count as dead.
 func TestIsolated(t *testing.T) {
-	w, s := world3()
+	w, s := plantest.World3()
 	s.Partition, s.Voters = appspec.PartitionStopMinority, []stmt.Key{{1}, {2}, {3}}
-	w.Claims["web"] = []crdt.Claim{claimOf(1, 0, crdt.ClaimRunning, true)}
-	vms := map[string]VMStatus{"web-0": {Phase: VMRunning, Incarnation: "i"}, "other-0": {Phase: VMRunning}}
+	w.Claims["web"] = []crdt.Claim{plantest.ClaimOf(1, 0, crdt.ClaimRunning, true)}
+	vms := map[string]plan.VMStatus{"web-0": {Phase: plan.VMRunning, Incarnation: "i"}, "other-0": {Phase: plan.VMRunning}}
 	for _, tc := range []struct {
 		dead []stmt.Key
 		run  []bool // nil: nothing to do
@@ -181,7 +156,7 @@ func TestIsolated(t *testing.T) {
 			w.Dead[k] = 1
 		}
 		var run []bool
-		for _, v := range Isolated(w, stmt.Key{1}, vms) {
+		for _, v := range plan.Isolated(w, stmt.Key{1}, vms) {
 			run = append(run, v.Run)
 			if !v.Keep {
 				t.Errorf("VM %s does not have Keep set", v.ID)
@@ -191,8 +166,8 @@ func TestIsolated(t *testing.T) {
 			t.Errorf("dead %v: run %v, want %v", tc.dead, run, tc.run)
 		}
 	}
-	vms["web-0"] = VMStatus{Phase: VMStopped}
-	if got := Isolated(w, stmt.Key{1}, vms); got != nil {
+	vms["web-0"] = plan.VMStatus{Phase: plan.VMStopped}
+	if got := plan.Isolated(w, stmt.Key{1}, vms); got != nil {
 		t.Errorf("Isolated returned %+v for a VM that is already stopped, want nil", got)
 	}
 }

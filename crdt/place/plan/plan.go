@@ -9,6 +9,7 @@ import (
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/lease/leasing"
+	"github.com/formthefog/formation/crdt/place/plan/world"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/internal/codes"
 	"github.com/formthefog/formation/internal/lists"
@@ -20,7 +21,7 @@ type Input struct {
 	// affect a decision are on this clock.
 	Now   time.Duration
 	Self  stmt.Key
-	World World
+	World world.World
 	// VMs are the VMs of this host, by VM ID.
 	VMs map[string]VMStatus
 	// Packs are the packs that this node has or is fetching. A missing entry means Absent.
@@ -243,10 +244,10 @@ func Plan(in Input) Output {
 func newPlanner(in Input) *planner {
 	in.TakeoverDelay = cmp.Or(in.TakeoverDelay, DefaultTakeoverDelay)
 	in.Hysteresis = cmp.Or(in.Hysteresis, DefaultHysteresis)
-	in.World = in.World.withCaches()
+	in.World = in.World.WithCaches()
 	p := &planner{
 		Input:  in,
-		survey: Survey{World: in.World, Usage: in.World.usageByNode()},
+		survey: world.Survey{World: in.World, Usage: in.World.UsageByNode()},
 		out: Output{Timers: Timers{
 			Empty: map[Slot]time.Duration{}, Failed: map[Slot]time.Duration{},
 			Boots: map[Boot]time.Duration{}, Stray: map[string]time.Duration{},
@@ -264,14 +265,14 @@ func newPlanner(in Input) *planner {
 	p.countReservations()
 	p.handovers = p.nextHandovers()
 	p.isHandingOver = len(in.Copies) > 0 && slices.ContainsFunc(in.World.Own(in.Self), func(c crdt.Claim) bool { return c.Copy != nil && c.Copy.Handover != 0 })
-	p.self = in.World.nodeRecord(in.Self)
+	p.self = in.World.NodeRecord(in.Self)
 	return p
 }
 
 type planner struct {
 	Input
 	self          *crdt.Node                // nil until this node has published its node record
-	survey        Survey                    // with this planner as its Own
+	survey        world.Survey              // with this planner as its Own
 	ownUsage      crdt.Resources            // this node's reservations, plus growth that is still to be granted
 	reserved      map[string]crdt.Resources // by VM ID; see countReservations
 	reservedTotal crdt.Resources            // sum of reserved
@@ -327,7 +328,7 @@ func (p *planner) fetchPack(pack string, urgent bool) {
 
 func (p *planner) planInstance(s *appspec.Spec) {
 	all := s
-	s = activeSpec(s)
+	s = world.ActiveSpec(s)
 	claims := p.World.Claims[s.ID]
 	own := lists.Filter(claims, func(c crdt.Claim) bool { return c.Node == p.Self })
 	busy, firstClaim, copied := len(own) > 0, len(p.out.Claims), p.copyPlannersFor(s, own)
@@ -339,10 +340,10 @@ func (p *planner) planInstance(s *appspec.Spec) {
 		}
 	}
 	switch {
-	case p.World.minorityReason(s) != "":
+	case p.World.MinorityReason(s) != "":
 		// The vacancy timers start only when a majority of voters is visible again. The slot's own
 		// node sees them then too, and resumes with the disk that it has.
-	case !kept && p.self != nil && isRunnable(s):
+	case !kept && p.self != nil && world.IsRunnable(s):
 		runs = p.claimVacancy(s, claims, busy) || p.claimOrderedMove(s, claims, busy) || p.tryMove(s, claims, busy)
 	case !kept && p.self != nil && hasClaimableSlot(s):
 		runs = p.claimVacancy(s, claims, busy)
@@ -357,7 +358,7 @@ func (p *planner) planInstance(s *appspec.Spec) {
 }
 
 // Remember returns the first Timers of a node that starts with the state and VMs of an earlier run.
-func Remember(w World, self stmt.Key, vms map[string]VMStatus) Timers {
+func Remember(w world.World, self stmt.Key, vms map[string]VMStatus) Timers {
 	return Timers{Known: Timers{}.knownVMs(w, self, vms)}
 }
 
@@ -387,4 +388,19 @@ func (p *planner) finishOutput() {
 			o.Timers.Known[vm.ID] = true
 		}
 	}
+}
+
+func sortedKeys[V any](m map[string]V) []string {
+	if len(m) == 0 {
+		return nil
+	}
+	return slices.Sorted(maps.Keys(m))
+}
+
+// Digest returns the digest of in.World for this node; see World.DigestFor. known is also false if the node has copies.
+func (in *Input) Digest() (digest world.Digest, known bool) {
+	if len(in.Copies) > 0 {
+		return digest, false
+	}
+	return in.World.DigestFor(in.Self, sortedKeys(in.VMs), func(vm string) stmt.Key { return in.VMs[vm].Owner }, sortedKeys(in.Timers.Tries))
 }

@@ -6,6 +6,7 @@ import (
 
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/appspec"
+	"github.com/formthefog/formation/crdt/place/plan/world"
 	"github.com/formthefog/formation/crdt/stmt"
 )
 
@@ -14,16 +15,16 @@ import (
 type Rehearsal struct{ planner *planner }
 
 // Rehearse begins a plan of node at the time now. The node must be in w.
-func Rehearse(w World, node stmt.Key, now time.Duration, timers Timers) Rehearsal {
+func Rehearse(w world.World, node stmt.Key, now time.Duration, timers Timers) Rehearsal {
 	in := inputOf(w, node, now)
 	in.Timers = timers
 	return Rehearsal{newPlanner(in)}
 }
 
 // inputOf returns the Input of another node, as far as its statements tell.
-func inputOf(w World, node stmt.Key, now time.Duration) Input {
+func inputOf(w world.World, node stmt.Key, now time.Duration) Input {
 	in := Input{Now: now, Self: node, World: w, Hysteresis: -1, Packs: map[string]PackStatus{}, Copies: map[Slot]CopyStatus{}}
-	for _, pack := range w.nodeRecord(node).Holds {
+	for _, pack := range w.NodeRecord(node).Holds {
 		in.Packs[pack] = PackStatus{State: Complete}
 	}
 	for id, parts := range w.Copies { // any order: entries are independent
@@ -33,7 +34,7 @@ func inputOf(w World, node stmt.Key, now time.Duration) Input {
 				in.Copies[Slot{id, c.Slot}] = CopyStatus{
 					Owner: c.Owner, Origin: part.Origin, Epoch: part.Epoch, Holder: part.Holder, Holds: part.Holds, HasCopy: part.HasCopy,
 					Whole: part.Whole, Listed: part.Listed, Peers: part.Peers,
-					Standbys: peersWith(part.Peers, crdt.ListedStandby), Voters: peersWith(part.Peers, crdt.ListedVoter),
+					Standbys: world.PeersWith(part.Peers, crdt.ListedStandby), Voters: world.PeersWith(part.Peers, crdt.ListedVoter),
 				}
 			}
 		}
@@ -46,8 +47,8 @@ func inputOf(w World, node stmt.Key, now time.Duration) Input {
 func (r Rehearsal) TakeOver(instance *appspec.Spec, slot int) (crdt.Claim, bool) {
 	p := r.planner
 	p.planInstance(instance)
-	s := activeSpec(instance)
-	if !p.World.copiedSlot(s, slot).exists() {
+	s := world.ActiveSpec(instance)
+	if !p.World.CopiedSlot(s, slot).Exists() {
 		at := slices.IndexFunc(p.out.Claims, func(c crdt.Claim) bool { return c.Instance == s.ID && c.Slot == slot })
 		if at < 0 || p.out.Claims[at].Phase == crdt.ClaimFailed {
 			return crdt.Claim{}, false
@@ -61,11 +62,11 @@ func (r Rehearsal) TakeOver(instance *appspec.Spec, slot int) (crdt.Claim, bool)
 // is expected back as a standby.
 func (r Rehearsal) ClaimAsHolder(s *appspec.Spec, slot int) crdt.Claim {
 	p := r.planner
-	d := p.World.copiedSlot(s, slot)
-	c, part := p.newClaim(s, p.World.Claims[s.ID], slot), *d.partOf(p.Self)
-	part.Epoch, part.Holder, part.Holds = d.epoch+1, p.Self, true
-	part.Peers = slices.DeleteFunc(slices.Clone(d.peers()), func(o crdt.CopyPeer) bool { return o.Node == p.Self || o.Node == d.holder })
-	part.Peers = append(part.Peers, crdt.CopyPeer{Node: d.holder, State: crdt.CopyLost, Roles: crdt.WantedStandby | crdt.WantedVoter | crdt.ListedVoter})
+	d := p.World.CopiedSlot(s, slot)
+	c, part := p.newClaim(s, p.World.Claims[s.ID], slot), *d.PartOf(p.Self)
+	part.Epoch, part.Holder, part.Holds = d.Epoch+1, p.Self, true
+	part.Peers = slices.DeleteFunc(slices.Clone(d.Peers()), func(o crdt.CopyPeer) bool { return o.Node == p.Self || o.Node == d.Holder })
+	part.Peers = append(part.Peers, crdt.CopyPeer{Node: d.Holder, State: crdt.CopyLost, Roles: crdt.WantedStandby | crdt.WantedVoter | crdt.ListedVoter})
 	c.Copy = &part
 	return c
 }

@@ -9,6 +9,8 @@ import (
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/place"
+	"github.com/formthefog/formation/crdt/place/plan/internal/wording"
+	"github.com/formthefog/formation/crdt/place/plan/world"
 	"github.com/formthefog/formation/internal/codes"
 )
 
@@ -76,9 +78,9 @@ func (p *planner) judgeTrial(s *appspec.Spec, claims []crdt.Claim, c crdt.Claim)
 	// begins no trial.
 	exists = exists && (vm.Incarnation != "" || c.SpecGeneration < s.Fallback.From)
 	switch {
-	case isStranded(s, &c) && vm.runs(s) && vm.ReadyAt != 0:
+	case world.IsStranded(s, &c) && vm.runs(s) && vm.ReadyAt != 0:
 		return r
-	case isStranded(s, &c):
+	case world.IsStranded(s, &c):
 		return crdt.ReleaseState{Stranded: c.Release.Stranded, DiskOn: c.Release.DiskOn}
 	case c.Release.Trial == s.Fallback.From:
 		r.Trial, r.Undone, r.Conflict = c.Release.Trial, c.Release.Undone, c.Release.Conflict
@@ -94,7 +96,7 @@ func (p *planner) judgeTrial(s *appspec.Spec, claims []crdt.Claim, c crdt.Claim)
 	switch {
 	case r.Undone != "":
 	case !tried.runs(s): // do not try what has failed elsewhere
-		r.Undone = whyUndoneElsewhere(s, claims)
+		r.Undone = world.WhyUndoneElsewhere(s, claims)
 		r.Conflict = slices.ContainsFunc(claims, func(o crdt.Claim) bool { return o.Release.Conflict && o.WhyUndone(s) != "" })
 	case vm.runs(s) && vm.ReadyAt != 0:
 		return crdt.ReleaseState{}
@@ -123,7 +125,7 @@ func inheritsTrial(s *appspec.Spec, claims []crdt.Claim, c crdt.Claim) bool {
 	if last := lastOtherClaim(claims, c); last != nil {
 		return last.IsOnTrial(s)
 	}
-	return whyUndoneElsewhere(s, claims) != "" && !slices.ContainsFunc(claims, func(o crdt.Claim) bool { return o.Ready && !o.IsOnTrial(s) })
+	return world.WhyUndoneElsewhere(s, claims) != "" && !slices.ContainsFunc(claims, func(o crdt.Claim) bool { return o.Ready && !o.IsOnTrial(s) })
 }
 
 // lastOtherClaim returns the latest claim of another node on the slot of c, or nil.
@@ -136,13 +138,6 @@ func lastOtherClaim(claims []crdt.Claim, c crdt.Claim) (last *crdt.Claim) {
 		}
 	}
 	return last
-}
-
-func whyUndoneElsewhere(s *appspec.Spec, claims []crdt.Claim) (why string) {
-	for i := range claims {
-		why = max(why, claims[i].WhyUndone(s)) // the claims come in any order
-	}
-	return why
 }
 
 // failureOf returns why a VM that was never ready has failed for good, or "" while it may succeed.
@@ -159,7 +154,7 @@ func (p *planner) failureOf(s *appspec.Spec, c crdt.Claim, vm VMStatus, within t
 	if !p.isDue(end) {
 		return ""
 	}
-	return fmt.Sprintf("not ready after %s%s", FormatDuration(within), withSeparator(": ", vm.Reason))
+	return fmt.Sprintf("not ready after %s%s", FormatDuration(within), wording.WithSeparator(": ", vm.Reason))
 }
 
 // mayRunPrevious reports whether the fallback of s keeps the size limits and its owner's quota. The
@@ -167,35 +162,5 @@ func (p *planner) failureOf(s *appspec.Spec, c crdt.Claim, vm VMStatus, within t
 func (p *planner) mayRunPrevious(s *appspec.Spec) bool {
 	previous, _ := s.Previous()
 	need := place.Need(*s)
-	return place.OutOfBounds(previous) == "" && (need.Max(place.Need(previous)) == need || p.World.fitsQuota(&previous))
-}
-
-// fitsQuota reports whether an owner would be within the quota if an instance had the size of s. The
-// owner's other instances count with their fallbacks, if they run those.
-func (w World) fitsQuota(s *appspec.Spec) bool {
-	if _, bounded := w.quotaOf(s.Owner); !bounded {
-		return true
-	}
-	w.Instances = slices.Clone(w.Instances)
-	for i := range w.Instances {
-		switch o := &w.Instances[i]; {
-		case o.ID == s.ID:
-			o.VCPU, o.MemoryBytes, o.DiskBytes = s.VCPU, s.MemoryBytes, s.DiskBytes
-		case o.Owner == s.Owner && whyUndoneElsewhere(o, w.Claims[o.ID]) != "":
-			*o, _ = o.Previous()
-		}
-	}
-	return len(w.overQuota(s.Owner)) == 0
-}
-
-// MayUndo reports whether some slot of s has yet to become ready with a release that has a fallback.
-func (w World) MayUndo(s *appspec.Spec) bool {
-	claims := w.Claims[s.ID]
-	isBetweenHolders := slices.ContainsFunc(w.Copies[s.ID], func(c crdt.Claim) bool {
-		return c.Copy.Trial.Trial != 0 && c.Copy.Trial.Trial == s.Fallback.From && s.HasFallback() &&
-			!slices.ContainsFunc(claims, func(o crdt.Claim) bool { return o.Slot == c.Slot })
-	})
-	return isBetweenHolders || slices.ContainsFunc(claims, func(c crdt.Claim) bool {
-		return c.IsOnTrial(s) && !slices.ContainsFunc(claims, func(o crdt.Claim) bool { return o.Slot == c.Slot && o.Ready && !o.IsOnTrial(s) })
-	})
+	return place.OutOfBounds(previous) == "" && (need.Max(place.Need(previous)) == need || p.World.FitsQuota(&previous))
 }

@@ -1,10 +1,9 @@
 package plan
 
 import (
-	"fmt"
-
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/appspec"
+	"github.com/formthefog/formation/crdt/place/plan/world"
 	"github.com/formthefog/formation/crdt/stmt"
 )
 
@@ -72,7 +71,7 @@ func (p *copyPlanner) inheritRelease(c crdt.Claim, holder stmt.Key) (r crdt.Rele
 	case previousDisk(s) == "" && s.HasFallback() && was.Trial == s.Fallback.From:
 		r.Trial, r.Undone, r.Conflict = was.Trial, was.Undone, was.Conflict
 	case previousDisk(s) == "":
-	case isStranded(s, last):
+	case world.IsStranded(s, last):
 		r.Stranded, r.DiskOn = was.Stranded, was.DiskOn
 	case !inheritsTrial(s, claims, c):
 	case was.HasPrevious && was.Trial == s.Fallback.From:
@@ -83,18 +82,4 @@ func (p *copyPlanner) inheritRelease(c crdt.Claim, holder stmt.Key) (r crdt.Rele
 		r.Stranded, r.DiskOn = s.Fallback.From, last.Node
 	}
 	return r
-}
-
-// isStranded reports whether the replica of c has yet to become ready with a release that it cannot undo.
-func isStranded(s *appspec.Spec, c *crdt.Claim) bool {
-	return c.Release.Stranded != 0 && c.Release.Stranded == s.Fallback.From && s.HasFallback()
-}
-
-// whyNotUndone completes the status of a replica that is not ready. It is empty unless the replica is stranded.
-func (w World) whyNotUndone(s *appspec.Spec, c crdt.Claim) string {
-	if !isStranded(s, &c) {
-		return ""
-	}
-	return fmt.Sprintf("; this release is not undone, because the previous disk stayed on %[1]s: ship a release that works, "+
-		"or run form move %[2]s/%[3]d --to %[1]s and then form manage rollback %[2]s", w.nodeName(c.Release.DiskOn), s.Name, c.Slot)
 }

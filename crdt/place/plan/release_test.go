@@ -1,4 +1,4 @@
-package plan
+package plan_test
 
 import (
 	"slices"
@@ -9,6 +9,9 @@ import (
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/nodelabel"
+	"github.com/formthefog/formation/crdt/place/plan"
+	"github.com/formthefog/formation/crdt/place/plan/explain"
+	"github.com/formthefog/formation/crdt/place/plan/world"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/internal/codes"
 )
@@ -22,8 +25,8 @@ const (
 // test says.
 type releaseHost struct {
 	t     *testing.T
-	in    Input
-	out   Output
+	in    plan.Input
+	out   plan.Output
 	boots int64
 }
 
@@ -39,20 +42,21 @@ func newReleaseHost(t *testing.T, volumes bool) *releaseHost {
 		Phase:  appspec.PhaseRunning,
 		Labels: labels,
 	}
-	h := &releaseHost{t: t, in: Input{Now: time.Hour, Self: stmt.Key{1}, MayStartBeside: true, VMs: map[string]VMStatus{},
-		Packs: map[string]PackStatus{firstPack: {State: Complete}, secondPack: {State: Complete}},
-		World: World{
+	h := &releaseHost{t: t, in: plan.Input{Now: time.Hour, Self: stmt.Key{1}, MayStartBeside: true, VMs: map[string]plan.VMStatus{},
+		Packs: map[string]plan.PackStatus{firstPack: {State: plan.Complete}, secondPack: {State: plan.Complete}},
+		World: world.World{
 			Instances: []appspec.Spec{spec}, Claims: map[string][]crdt.Claim{}, MayRun: func(*appspec.Spec, stmt.Key) bool { return true },
 			Nodes: []crdt.Node{{Key: stmt.Key{1}, Labels: labels, Total: crdt.Resources{CPUs: 4, Memory: 4 << 30, Disk: 100 << 30}}},
 		}}}
 	h.pass(time.Minute)
 	h.newest(becomesReady)
-	h.want(Success, codes.Ready, "one")
+	h.want(explain.Success, codes.Ready, "one")
 	return h
 }
 
 func (h *releaseHost) spec() *appspec.Spec { return &h.in.World.Instances[0] }
-func (h *releaseHost) claim() crdt.Claim   { return h.out.Claims[0] }
+
+func (h *releaseHost) claim() crdt.Claim { return h.out.Claims[0] }
 
 func (h *releaseHost) release(fallback bool, change ...func(*appspec.Spec)) {
 	s, previous := h.spec(), *h.spec()
@@ -72,7 +76,7 @@ func (h *releaseHost) release(fallback bool, change ...func(*appspec.Spec)) {
 // pass lets time pass, and then plans until nothing changes.
 func (h *releaseHost) pass(d time.Duration) {
 	for range 4 {
-		h.out = Plan(h.in)
+		h.out = plan.Plan(h.in)
 		h.in.Timers, h.in.Now, d = h.out.Timers, h.in.Now+d, 0
 		others := slices.DeleteFunc(h.in.World.Claims["web"], func(c crdt.Claim) bool { return c.Node == h.in.Self })
 		h.in.World.Claims["web"] = append(others, h.out.Claims...)
@@ -82,14 +86,14 @@ func (h *releaseHost) pass(d time.Duration) {
 	}
 }
 
-func (h *releaseHost) follow(vm VMStatus, want VM) VMStatus {
-	isRun := func(vm *VMStatus, v VM) bool {
+func (h *releaseHost) follow(vm plan.VMStatus, want plan.VM) plan.VMStatus {
+	isRun := func(vm *plan.VMStatus, v plan.VM) bool {
 		return vm != nil && vm.Incarnation == v.Incarnation && vm.Restart == v.Restart
 	}
-	boot := func(v VM) VMStatus {
+	boot := func(v plan.VM) plan.VMStatus {
 		h.boots++
-		return VMStatus{Incarnation: v.Incarnation, Restart: v.Restart, Phase: VMLaunching, Booted: true, StartedAt: h.boots, MeshKey: v.Incarnation,
-			Size: crdt.Resources{CPUs: 1, Memory: 1 << 30, Disk: 5 << 30}, HasVolumes: hasVolumes(h.spec())}
+		return plan.VMStatus{Incarnation: v.Incarnation, Restart: v.Restart, Phase: plan.VMLaunching, Booted: true, StartedAt: h.boots, MeshKey: v.Incarnation,
+			Size: crdt.Resources{CPUs: 1, Memory: 1 << 30, Disk: 5 << 30}, HasVolumes: world.HasVolumes(h.spec())}
 	}
 	switch {
 	case isRun(vm.Next, want) && (vm.Incarnation != want.Incarnation || vm.Written == codes.WrittenNothing):
@@ -105,7 +109,7 @@ func (h *releaseHost) follow(vm VMStatus, want VM) VMStatus {
 }
 
 // newest changes the VM that started last.
-func (h *releaseHost) newest(change func(*VMStatus)) {
+func (h *releaseHost) newest(change func(*plan.VMStatus)) {
 	vm := h.in.VMs["web-0"]
 	if vm.Next != nil {
 		change(vm.Next)
@@ -123,11 +127,11 @@ func (h *releaseHost) oldVMStops() {
 	h.pass(0)
 }
 
-func becomesReady(vm *VMStatus) { vm.Phase, vm.Ready, vm.ReadyAt = VMRunning, true, 1 }
+func becomesReady(vm *plan.VMStatus) { vm.Phase, vm.Ready, vm.ReadyAt = plan.VMRunning, true, 1 }
 
-func crashes(restarts int) func(*VMStatus) {
-	return func(vm *VMStatus) {
-		vm.Phase, vm.Ready, vm.Restarts, vm.Reason, vm.Why = VMUnhealthy, false, restarts, "PAYMENT_URL is missing", codes.Why{Code: codes.Exited}
+func crashes(restarts int) func(*plan.VMStatus) {
+	return func(vm *plan.VMStatus) {
+		vm.Phase, vm.Ready, vm.Restarts, vm.Reason, vm.Why = plan.VMUnhealthy, false, restarts, "PAYMENT_URL is missing", codes.Why{Code: codes.Exited}
 	}
 }
 
@@ -139,7 +143,7 @@ func (h *releaseHost) want(status string, code codes.Code, disks string) string 
 	if vm.Next != nil {
 		running += " " + vm.Next.Incarnation
 	}
-	word, reason, got := StatusWithCode(h.in.World, h.spec())
+	word, reason, got := explain.StatusWithCode(h.in.World, h.spec())
 	if word != status || got != code || running != disks {
 		h.t.Fatalf("%s, %s (%s) with the disks %q; want %s, %s with %q", word, got, reason, running, status, code, disks)
 	}
@@ -149,17 +153,17 @@ func (h *releaseHost) want(status string, code codes.Code, disks string) string 
 func TestOldVMServesUntilTheNextIsReady(t *testing.T) {
 	h := newReleaseHost(t, false)
 	h.release(true)
-	h.want(Pending, codes.StartsBeside, "one two")
+	h.want(explain.Pending, codes.StartsBeside, "one two")
 	if !h.claim().Ready || h.claim().Pack != firstPack {
 		t.Fatalf("the old release does not serve: %+v", h.claim())
 	}
 	h.newest(becomesReady)
-	h.want(Pending, codes.Switching, "one two")
+	h.want(explain.Pending, codes.Switching, "one two")
 	if !h.claim().Ready || h.claim().Pack != secondPack || h.claim().MeshKey != "one" || h.claim().Release.NextKey != "two" {
 		t.Fatalf("want the next VM to serve, and the old one to stay on the mesh: %+v", h.claim())
 	}
 	h.oldVMStops()
-	h.want(Success, codes.Ready, "two")
+	h.want(explain.Success, codes.Ready, "two")
 	if h.boots != 2 || h.claim().Release != (crdt.ReleaseState{}) || h.in.World.MayUndo(h.spec()) {
 		t.Errorf("%d boots, %+v", h.boots, h.claim())
 	}
@@ -167,30 +171,30 @@ func TestOldVMServesUntilTheNextIsReady(t *testing.T) {
 
 func TestFailedReleaseIsUndone(t *testing.T) {
 	for name, fail := range map[string]func(*releaseHost){
-		"crash loop":  func(h *releaseHost) { h.newest(crashes(crashLoopRestarts)) },
-		"failed VM":   func(h *releaseHost) { h.newest(func(vm *VMStatus) { crashes(0)(vm); vm.Phase = VMFailed }) },
+		"crash loop":  func(h *releaseHost) { h.newest(crashes(plan.CrashLoopRestarts)) },
+		"failed VM":   func(h *releaseHost) { h.newest(func(vm *plan.VMStatus) { crashes(0)(vm); vm.Phase = plan.VMFailed }) },
 		"never ready": func(h *releaseHost) { h.newest(crashes(1)); h.pass(time.Minute) },
 	} {
 		t.Run(name+" beside the old VM", func(t *testing.T) {
 			h := newReleaseHost(t, false)
 			h.release(true)
 			fail(h)
-			if reason := h.want(Failure, codes.Undone, "one"); !strings.Contains(reason, "PAYMENT_URL is missing") || h.boots != 2 || !h.claim().Ready {
+			if reason := h.want(explain.Failure, codes.Undone, "one"); !strings.Contains(reason, "PAYMENT_URL is missing") || h.boots != 2 || !h.claim().Ready {
 				t.Errorf("%q after %d boots, want the cause, and the old VM untouched", reason, h.boots)
 			}
 		})
 		t.Run(name+" with volumes", func(t *testing.T) {
 			h := newReleaseHost(t, true)
 			h.release(true)
-			h.want(Pending, codes.Starting, "two")
+			h.want(explain.Pending, codes.Starting, "two")
 			fail(h)
-			h.want(Pending, codes.Undone, "one")
+			h.want(explain.Pending, codes.Undone, "one")
 			if vm := h.out.VMs[0]; !vm.Previous || vm.Pack != firstPack {
 				t.Errorf("%+v is not defined by the fallback", vm)
 			}
-			h.in.Timers = Timers{} // formd restarts
+			h.in.Timers = plan.Timers{} // formd restarts
 			h.newest(becomesReady)
-			h.want(Failure, codes.Undone, "one")
+			h.want(explain.Failure, codes.Undone, "one")
 		})
 	}
 }
@@ -198,28 +202,28 @@ func TestFailedReleaseIsUndone(t *testing.T) {
 func TestRestartAfterAnUndoRebootsThePreviousReleaseInTurn(t *testing.T) {
 	h := newReleaseHost(t, true)
 	h.release(true)
-	h.newest(crashes(crashLoopRestarts))
+	h.newest(crashes(plan.CrashLoopRestarts))
 	h.newest(becomesReady)
 	boots := h.boots
 	h.spec().RestartBoth()
 	h.spec().Generation++
-	h.want(Pending, codes.Undone, "one") // so a wait does not end before the restart
+	h.want(explain.Pending, codes.Undone, "one") // so a wait does not end before the restart
 
 	previous, _ := h.spec().Previous()
 	previous.Replicas = 2
 	first, second := h.claim(), h.claim()
 	second.Slot = 1
 	isSecondsTurn := func() bool {
-		return isRolloutTurn(h.in.World, &previous, []crdt.Claim{first, second}, second)
+		return plan.IsRolloutTurn(h.in.World, &previous, []crdt.Claim{first, second}, second)
 	}
 	if isSecondsTurn() {
 		t.Error("two replicas restart at once")
 	}
 
 	h.pass(0)
-	h.want(Pending, codes.Undone, "one")
+	h.want(explain.Pending, codes.Undone, "one")
 	h.newest(becomesReady)
-	h.want(Failure, codes.Undone, "one")
+	h.want(explain.Failure, codes.Undone, "one")
 	first = h.claim()
 	if h.boots != boots+1 || !isSecondsTurn() {
 		t.Errorf("%d boots, want one, and then the next replica's turn: %+v", h.boots-boots, first)
@@ -229,19 +233,19 @@ func TestRestartAfterAnUndoRebootsThePreviousReleaseInTurn(t *testing.T) {
 func TestAFewCrashesDoNotUndoARelease(t *testing.T) {
 	h := newReleaseHost(t, true)
 	h.release(true)
-	h.newest(crashes(crashLoopRestarts - 1))
+	h.newest(crashes(plan.CrashLoopRestarts - 1))
 	h.pass(time.Minute - time.Second)
-	h.newest(func(vm *VMStatus) { becomesReady(vm); vm.Reason, vm.Why = "", codes.Why{} })
-	h.want(Success, codes.Ready, "two")
+	h.newest(func(vm *plan.VMStatus) { becomesReady(vm); vm.Reason, vm.Why = "", codes.Why{} })
+	h.want(explain.Success, codes.Ready, "two")
 }
 
 func TestReleaseThatWasReadyIsNeverUndone(t *testing.T) {
 	h := newReleaseHost(t, true)
 	h.release(true)
 	h.newest(becomesReady)
-	h.newest(func(vm *VMStatus) { vm.ReadyAt = 0; crashes(9)(vm) }) // after a reboot
+	h.newest(func(vm *plan.VMStatus) { vm.ReadyAt = 0; crashes(9)(vm) }) // after a reboot
 	h.pass(time.Hour)
-	h.want(Failure, codes.Exited, "two")
+	h.want(explain.Failure, codes.Exited, "two")
 	if !h.claim().Release.CrashLoop {
 		t.Error("the claim does not report the crash loop")
 	}
@@ -250,9 +254,9 @@ func TestReleaseThatWasReadyIsNeverUndone(t *testing.T) {
 func TestFailedReleaseWithoutFallbackStays(t *testing.T) {
 	h := newReleaseHost(t, false)
 	h.release(false)
-	h.newest(crashes(crashLoopRestarts))
+	h.newest(crashes(plan.CrashLoopRestarts))
 	h.oldVMStops()
-	h.want(Failure, codes.Exited, "two")
+	h.want(explain.Failure, codes.Exited, "two")
 }
 
 func TestVMsRunSideBySideOnlyIfTheyCan(t *testing.T) {
@@ -267,7 +271,7 @@ func TestVMsRunSideBySideOnlyIfTheyCan(t *testing.T) {
 			h := newReleaseHost(t, false)
 			prepare(h)
 			h.release(true)
-			h.want(Pending, codes.Starting, "two")
+			h.want(explain.Pending, codes.Starting, "two")
 		})
 	}
 }
@@ -277,7 +281,7 @@ func (h *releaseHost) takeOverOnAnotherNode() {
 	other := h.in.World.Nodes[0]
 	other.Key = stmt.Key{2}
 	h.in.World.Nodes, h.in.World.Dead = append(h.in.World.Nodes, other), map[stmt.Key]time.Duration{h.in.Self: h.in.Now}
-	h.in.Self, h.in.VMs, h.in.Timers = other.Key, map[string]VMStatus{}, Timers{}
+	h.in.Self, h.in.VMs, h.in.Timers = other.Key, map[string]plan.VMStatus{}, plan.Timers{}
 	h.pass(time.Minute)
 }
 
@@ -287,22 +291,22 @@ func TestATakeoverPutsNoServingReleaseOnTrialAgain(t *testing.T) {
 	h.release(true)
 	h.newest(becomesReady)
 	h.takeOverOnAnotherNode()
-	h.newest(func(vm *VMStatus) { *vm = VMStatus{Phase: VMStopped} }) // listed, but not yet launched
-	h.newest(crashes(crashLoopRestarts))
+	h.newest(func(vm *plan.VMStatus) { *vm = plan.VMStatus{Phase: plan.VMStopped} }) // listed, but not yet launched
+	h.newest(crashes(plan.CrashLoopRestarts))
 	if got := h.in.VMs["web-0"].Incarnation; got != "two" {
 		t.Errorf("the next node runs disk %q, want that of the release that served", got)
 	}
 }
 
 func TestTakeoverRunsTheReleaseThatServed(t *testing.T) {
-	for disk, outcome := range map[string]func(*VMStatus){"one": crashes(crashLoopRestarts), "two": becomesReady} {
+	for disk, outcome := range map[string]func(*plan.VMStatus){"one": crashes(plan.CrashLoopRestarts), "two": becomesReady} {
 		h := newReleaseHost(t, false)
 		h.in.MayStartBeside = false
 		h.release(true)
 		h.newest(outcome)
 		h.newest(becomesReady)
 		h.takeOverOnAnotherNode()
-		h.newest(crashes(crashLoopRestarts))
+		h.newest(crashes(plan.CrashLoopRestarts))
 		if got := h.in.VMs["web-0"].Incarnation; got != disk {
 			t.Errorf("the next node runs disk %q, want %q", got, disk)
 		}
@@ -314,7 +318,7 @@ func TestFallbackGivesNoMoreThanTheQuota(t *testing.T) {
 		h := newReleaseHost(t, true)
 		h.release(true, func(s *appspec.Spec) { s.MemoryBytes = 1 << 28 })
 		h.in.World.Quota = func(stmt.Key) (stmt.Quota, bool) { return stmt.Quota{Memory: quota}, true }
-		h.newest(crashes(crashLoopRestarts))
+		h.newest(crashes(plan.CrashLoopRestarts))
 		if got := h.in.VMs["web-0"].Incarnation; got != disk {
 			t.Errorf("with a quota of %d MiB the node runs disk %q, want %q", quota>>20, got, disk)
 		}
@@ -326,6 +330,6 @@ func TestChangeThatKeepsAnOutdatedFallbackEndsIt(t *testing.T) {
 	h.release(true)
 	h.newest(becomesReady)
 	h.release(false, func(s *appspec.Spec) { s.Restart++ })
-	h.newest(crashes(crashLoopRestarts))
-	h.want(Failure, codes.Exited, "two")
+	h.newest(crashes(plan.CrashLoopRestarts))
+	h.want(explain.Failure, codes.Exited, "two")
 }

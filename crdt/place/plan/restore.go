@@ -5,8 +5,7 @@ import (
 
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/appspec"
-	"github.com/formthefog/formation/crdt/place"
-	"github.com/formthefog/formation/crdt/stmt"
+	"github.com/formthefog/formation/crdt/place/plan/world"
 	"github.com/formthefog/formation/internal/codes"
 )
 
@@ -39,7 +38,7 @@ func (p *planner) reportRestores(s *appspec.Spec, own []crdt.Claim) {
 		c.Release.Restored = 0
 		if r, named := s.Restores[c.Slot]; named && p.VMs[appspec.VMID(c.Instance, c.Slot)].Restored == r.ID {
 			c.Release.Restored = r.Tag()
-		} else if s.Phase == appspec.PhaseStopped && c.Phase == crdt.ClaimStopped && replacesLostData(s, *c) {
+		} else if s.Phase == appspec.PhaseStopped && c.Phase == crdt.ClaimStopped && world.ReplacesLostData(s, *c) {
 			c.Phase = crdt.ClaimClaimed
 			if _, exists := p.VMs[appspec.VMID(c.Instance, c.Slot)]; exists {
 				reportAwaitedData(s, c, VMStatus{Why: codes.Why{Code: codes.AwaitsData}, Reason: "waits for its data"})
@@ -48,53 +47,13 @@ func (p *planner) reportRestores(s *appspec.Spec, own []crdt.Claim) {
 	}
 }
 
-// mayGetRestore reports whether the data of a slot's restore, if it has one, can reach a node.
-func (w World) mayGetRestore(s *appspec.Spec, slot int, node stmt.Key) bool {
-	on := s.Restores[slot].On
-	for _, other := range s.Restores { // any order: one match decides
-		if other.On == node && on != node && s.Restores[slot].ID != "" {
-			return false // a node runs only one replica
-		}
-	}
-	return on.IsZero() || on == node || w.nodeRecord(on) == nil || !w.MayRun(s, on)
-}
-
-// The owner can restore a replica whose data is only on absent nodes; see appspec.Takeover.Floor.
-
-// replacesLostData reports whether a claim was made for such a restore, and the spec still names that restore.
-func replacesLostData(s *appspec.Spec, c crdt.Claim) bool {
-	floor := s.RestoreFloor(c.Slot)
-	return floor > 0 && c.Generation >= floor
-}
-
-// isClaimable reports whether a slot should be filled. That of a stopped instance is filled only for such a restore.
-func isClaimable(s *appspec.Spec, slot int) bool {
-	return isRunnable(s) || s.RestoreFloor(slot) > 0 && unsupportedReason(s) == "" && place.OutOfBounds(*s) == ""
-}
-
 func hasClaimableSlot(s *appspec.Spec) bool {
 	for slot := range s.Replicas {
-		if isClaimable(s, slot) {
+		if world.IsClaimable(s, slot) {
 			return true
 		}
 	}
 	return false
-}
-
-// isGivenUp reports whether such a restore replaces the data of a copied slot. A usable copy that answers
-// goes first, and the restore then keeps its content as a checkpoint.
-func (w World) isGivenUp(s *appspec.Spec, d copiedSlot) bool {
-	return d.generation < s.RestoreFloor(d.slot) && !slices.ContainsFunc(d.parts, func(c crdt.Claim) bool {
-		return (c.Copy.Whole || c.Node == d.holder && (!c.CopyOnly || c.Copy.Holds)) && !w.isAbsent(c.Node)
-	})
-}
-
-// preferReturnedData drops the holders that still wait for such a restore, if the node with the data has returned.
-func preferReturnedData(s *appspec.Spec, holders []crdt.Claim) []crdt.Claim {
-	if !slices.ContainsFunc(holders, func(c crdt.Claim) bool { return hasStarted(c) && c.Generation < s.RestoreFloor(c.Slot) }) {
-		return holders
-	}
-	return slices.DeleteFunc(holders, func(c crdt.Claim) bool { return replacesLostData(s, c) && c.AwaitsRestore(s) })
 }
 
 const reasonRestoredElsewhere = "its owner has restored it on another node; this node keeps the earlier data"
@@ -104,6 +63,8 @@ const reasonRestoredElsewhere = "its owner has restored it on another node; this
 func isRestoredElsewhere(s *appspec.Spec, claims []crdt.Claim, c crdt.Claim) bool {
 	floor := s.Takeovers[c.Slot].Floor
 	return c.Generation < floor && slices.ContainsFunc(claims, func(o crdt.Claim) bool {
-		return o.Slot == c.Slot && o.Generation >= floor && hasStarted(o) && !(replacesLostData(s, o) && o.AwaitsRestore(s))
+		return o.Slot == c.Slot && o.Generation >= floor && world.HasStarted(o) && !(world.ReplacesLostData(s, o) && o.AwaitsRestore(s))
 	})
 }
+
+// The owner can restore a replica whose data is only on absent nodes; see appspec.Takeover.Floor.

@@ -1,4 +1,4 @@
-package plan
+package plan_test
 
 import (
 	"testing"
@@ -6,6 +6,8 @@ import (
 
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/appspec"
+	"github.com/formthefog/formation/crdt/place/plan"
+	"github.com/formthefog/formation/crdt/place/plan/world"
 	"github.com/formthefog/formation/crdt/stmt"
 )
 
@@ -18,29 +20,29 @@ func TestReplicaWithoutItsSecrets(t *testing.T) {
 		Pack: "p2", VCPU: 1, MemoryBytes: 512 << 20, DiskBytes: 5 << 30,
 		Phase: appspec.PhaseRunning,
 	}
-	id, inc, token := appspec.VMID("web", 0), appspec.Incarnation(&spec, "p2"), RestartToken(&spec)
+	id, inc, token := appspec.VMID("web", 0), appspec.Incarnation(&spec, "p2"), plan.RestartToken(&spec)
 	const why = "waits for its secrets: run form secret sync web"
 	for _, tc := range []struct {
 		name    string
 		secrets string
-		vm      VMStatus // none without a phase
-		want    string   // run, keep (as it is), halt (not started, kept) or none
+		vm      plan.VMStatus // none without a phase
+		want    string        // run, keep (as it is), halt (not started, kept) or none
 		phase   crdt.ClaimPhase
 		reason  string
 		ready   bool
 	}{
-		{"secrets known, no VM yet", "", VMStatus{}, "run", crdt.ClaimLaunching, "", false},
-		{"nothing here", why, VMStatus{}, "none", crdt.ClaimClaimed, why, false},
-		{"the VM runs as specified", why, VMStatus{Incarnation: inc, Restart: token, Phase: VMRunning, Ready: true}, "run", crdt.ClaimRunning, why, true},
-		{"the VM is unhealthy", why, VMStatus{Incarnation: inc, Restart: token, Phase: VMUnhealthy, Reason: "ill"}, "run", crdt.ClaimUnhealthy, "ill", false},
-		{"the VM needs a restart", why, VMStatus{Incarnation: inc, Restart: token + 1, Phase: VMRunning, Ready: true}, "keep", crdt.ClaimRunning, why, true},
-		{"the VM needs replacing", why, VMStatus{Incarnation: "old", Restart: token, Phase: VMRunning, Ready: true}, "keep", crdt.ClaimRunning, why, true},
-		{"secrets known, the VM needs replacing", "", VMStatus{Incarnation: "old", Restart: token, Phase: VMRunning, Ready: true}, "run", crdt.ClaimLaunching, "", false},
-		{"the VM was stopped", why, VMStatus{Incarnation: inc, Restart: token, Phase: VMStopped}, "halt", crdt.ClaimClaimed, why, false},
+		{"secrets known, no VM yet", "", plan.VMStatus{}, "run", crdt.ClaimLaunching, "", false},
+		{"nothing here", why, plan.VMStatus{}, "none", crdt.ClaimClaimed, why, false},
+		{"the VM runs as specified", why, plan.VMStatus{Incarnation: inc, Restart: token, Phase: plan.VMRunning, Ready: true}, "run", crdt.ClaimRunning, why, true},
+		{"the VM is unhealthy", why, plan.VMStatus{Incarnation: inc, Restart: token, Phase: plan.VMUnhealthy, Reason: "ill"}, "run", crdt.ClaimUnhealthy, "ill", false},
+		{"the VM needs a restart", why, plan.VMStatus{Incarnation: inc, Restart: token + 1, Phase: plan.VMRunning, Ready: true}, "keep", crdt.ClaimRunning, why, true},
+		{"the VM needs replacing", why, plan.VMStatus{Incarnation: "old", Restart: token, Phase: plan.VMRunning, Ready: true}, "keep", crdt.ClaimRunning, why, true},
+		{"secrets known, the VM needs replacing", "", plan.VMStatus{Incarnation: "old", Restart: token, Phase: plan.VMRunning, Ready: true}, "run", crdt.ClaimLaunching, "", false},
+		{"the VM was stopped", why, plan.VMStatus{Incarnation: inc, Restart: token, Phase: plan.VMStopped}, "halt", crdt.ClaimClaimed, why, false},
 	} {
-		in := Input{
-			Now: time.Hour, Self: self, Packs: map[string]PackStatus{"p2": {State: Complete}}, VMs: map[string]VMStatus{},
-			World: World{
+		in := plan.Input{
+			Now: time.Hour, Self: self, Packs: map[string]plan.PackStatus{"p2": {State: plan.Complete}}, VMs: map[string]plan.VMStatus{},
+			World: world.World{
 				Instances: []appspec.Spec{spec},
 				Nodes:     []crdt.Node{{Key: self, Total: crdt.Resources{CPUs: 4, Memory: 4 << 30, Disk: 100 << 30}}},
 				Claims: map[string][]crdt.Claim{"web": {{
@@ -55,7 +57,7 @@ func TestReplicaWithoutItsSecrets(t *testing.T) {
 		if tc.vm.Phase != "" {
 			in.VMs[id] = tc.vm
 		}
-		out := Plan(in)
+		out := plan.Plan(in)
 		got := "none"
 		if len(out.VMs) == 1 {
 			switch v := out.VMs[0]; {
@@ -77,43 +79,10 @@ func TestReplicaWithoutItsSecrets(t *testing.T) {
 	}
 }
 
-// Keeps is true only for the holder of a slot.
-func TestKeeps(t *testing.T) {
-	spec := appspec.Spec{ID: "web", Name: "web", Replicas: 1, Phase: appspec.PhaseRunning, VCPU: 1, MemoryBytes: 512 << 20, DiskBytes: 5 << 30}
-	w := World{MayRun: func(_ *appspec.Spec, k stmt.Key) bool { return k[0] != 4 }, Dead: map[stmt.Key]time.Duration{{3}: 1}}
-	for n := byte(1); n <= 5; n++ {
-		w.Nodes = append(w.Nodes, crdt.Node{Key: stmt.Key{n}, Total: crdt.Resources{CPUs: 4, Memory: 4 << 30, Disk: 100 << 30}})
-	}
-	claim := func(n byte, slot int, generation uint64, phase crdt.ClaimPhase) crdt.Claim {
-		return crdt.Claim{Node: stmt.Key{n}, Instance: "web", Slot: slot, Generation: generation, Phase: phase}
-	}
-	for _, tc := range []struct {
-		name   string
-		claims []crdt.Claim
-		want   byte // 0: nobody
-	}{
-		{"nobody", nil, 0},
-		{"the one", []crdt.Claim{claim(1, 0, 1, crdt.ClaimRunning)}, 1},
-		{"the later generation", []crdt.Claim{claim(1, 0, 1, crdt.ClaimRunning), claim(2, 0, 2, crdt.ClaimClaimed)}, 2},
-		{"a failed one", []crdt.Claim{claim(1, 0, 1, crdt.ClaimFailed)}, 0},
-		{"a draining claim", []crdt.Claim{claim(1, 0, 1, crdt.ClaimDraining)}, 0},
-		{"a dead one", []crdt.Claim{claim(3, 0, 1, crdt.ClaimRunning)}, 0},
-		{"a claim by a node that may not run the instance", []crdt.Claim{claim(4, 0, 9, crdt.ClaimRunning)}, 0},
-		{"a slot beyond the replica count", []crdt.Claim{claim(1, 1, 1, crdt.ClaimRunning)}, 0},
-	} {
-		w.Claims = map[string][]crdt.Claim{"web": tc.claims}
-		for n := byte(1); n <= 5; n++ {
-			if got := w.Keeps(&spec, stmt.Key{n}); got != (n == tc.want) {
-				t.Errorf("%s: node %d keeps: %v", tc.name, n, got)
-			}
-		}
-	}
-}
-
 // A node that claims every slot of an instance, with the highest generations, holds only one.
 func TestNodeKeepsOneSlotOfAnInstance(t *testing.T) {
 	spec := appspec.Spec{ID: "web", Name: "web", Replicas: 3, Phase: appspec.PhaseRunning, VCPU: 1, MemoryBytes: 512 << 20, DiskBytes: 5 << 30}
-	w := World{MayRun: func(*appspec.Spec, stmt.Key) bool { return true }, Claims: map[string][]crdt.Claim{}}
+	w := world.World{MayRun: func(*appspec.Spec, stmt.Key) bool { return true }, Claims: map[string][]crdt.Claim{}}
 	for n := byte(1); n <= 4; n++ {
 		w.Nodes = append(w.Nodes, crdt.Node{Key: stmt.Key{n}, Total: crdt.Resources{CPUs: 4, Memory: 4 << 30, Disk: 100 << 30}})
 	}
@@ -123,13 +92,13 @@ func TestNodeKeepsOneSlotOfAnInstance(t *testing.T) {
 			crdt.Claim{Node: stmt.Key{2}, Instance: "web", Slot: slot, Generation: 1 << 52, Phase: crdt.ClaimRunning, Ready: true})
 	}
 	for slot, want := range []byte{2, 3, 4} {
-		if h := w.slotHolders(&spec, w.Claims["web"], slot); len(h) == 0 || h[0].Node != (stmt.Key{want}) {
+		if h := w.SlotHolders(&spec, w.Claims["web"], slot); len(h) == 0 || h[0].Node != (stmt.Key{want}) {
 			t.Errorf("the holders of slot %d are %v, want node %d first", slot, h, want)
 		}
 	}
 	// Once the claim on its lowest slot stops counting, the claim on the next one counts.
 	w.Claims["web"][1].Phase = crdt.ClaimFailed
-	if h := w.slotHolders(&spec, w.Claims["web"], 1); h[0].Node != (stmt.Key{2}) {
+	if h := w.SlotHolders(&spec, w.Claims["web"], 1); h[0].Node != (stmt.Key{2}) {
 		t.Errorf("the holders of slot 1 are %v, want node 2 first", h)
 	}
 }

@@ -6,6 +6,7 @@ import (
 
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/appspec"
+	"github.com/formthefog/formation/crdt/place/plan/world"
 )
 
 // An instance with one replica has its data on one node. If that node is away for longer than the
@@ -26,14 +27,10 @@ import (
 // settleTime is how long a node may be away and still take its replica back.
 const settleTime = time.Hour
 
-// hasSingleReplica reports whether all data of an instance is on one node. s must come from
-// activeSpec.
-func hasSingleReplica(s *appspec.Spec) bool { return s.Replicas == 1 }
-
 // takeoverGeneration returns the generation for a claim that takes over a slot with an empty disk.
 func takeoverGeneration(s *appspec.Spec, highest uint64) uint64 {
 	next := highest + 1
-	if hasSingleReplica(s) && next%2 == 1 {
+	if world.HasSingleReplica(s) && next%2 == 1 {
 		next++
 	}
 	return min(next, crdt.MaxGeneration)
@@ -57,18 +54,18 @@ func generationAbove(c crdt.Claim, later []crdt.Claim) uint64 {
 // slot back from the holder.
 func (p *planner) shouldTakeBack(s *appspec.Spec, c, holder crdt.Claim) bool {
 	vm := p.VMs[appspec.VMID(c.Instance, c.Slot)]
-	if !hasSingleReplica(s) || s.Phase == appspec.PhaseStopped || countsVoters(s) && holder.Ready {
+	if !world.HasSingleReplica(s) || s.Phase == appspec.PhaseStopped || world.CountsVoters(s) && holder.Ready {
 		return false
 	}
 	return (vm.HasVolumes || vm.HasData && vm.Incarnation == appspec.Incarnation(s, s.Pack)) &&
 		c.Generation%2 == 1 && holder.Generation%2 == 0 && holder.Generation < crdt.MaxGeneration &&
-		p.World.nodeRecord(holder.Node) != nil && p.self != nil && !p.self.Draining && p.World.isNamed(s, p.self)
+		p.World.NodeRecord(holder.Node) != nil && p.self != nil && !p.self.Draining && p.World.IsNamed(s, p.self)
 }
 
 // settleIfServed settles the holder's last published claim if its replica has served under a
 // contract that counts voters. That includes a stored claim from before a reboot, whose VM no longer runs.
 func settleIfServed(s *appspec.Spec, c *crdt.Claim) {
-	if hasSingleReplica(s) && countsVoters(s) && c.Ready && c.Generation%2 == 0 && c.Generation < crdt.MaxGeneration-1 {
+	if world.HasSingleReplica(s) && world.CountsVoters(s) && c.Ready && c.Generation%2 == 0 && c.Generation < crdt.MaxGeneration-1 {
 		c.Generation++
 	}
 }
@@ -78,7 +75,7 @@ func settleIfServed(s *appspec.Spec, c *crdt.Claim) {
 func (p *planner) settleWhenDue(s *appspec.Spec, claims []crdt.Claim, c *crdt.Claim) {
 	slot := Slot{c.Instance, c.Slot}
 	_, begun := p.Timers.Settling[slot]
-	if !hasSingleReplica(s) || countsVoters(s) || c.Generation%2 == 1 || c.Generation >= crdt.MaxGeneration-1 || !c.Ready && !begun {
+	if !world.HasSingleReplica(s) || world.CountsVoters(s) || c.Generation%2 == 1 || c.Generation >= crdt.MaxGeneration-1 || !c.Ready && !begun {
 		return
 	}
 	if c.Ready && !slices.ContainsFunc(claims, func(o crdt.Claim) bool { return o.Slot == c.Slot && o.Node != c.Node && o.Generation%2 == 1 }) {

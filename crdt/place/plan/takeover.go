@@ -6,6 +6,7 @@ import (
 
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/appspec"
+	"github.com/formthefog/formation/crdt/place/plan/world"
 )
 
 // DefaultTakeoverDelay is how long the best-ranked node waits for a dead node to come back.
@@ -27,8 +28,8 @@ func (p *planner) takeoverSchedule(s *appspec.Spec, claims []crdt.Claim, slot in
 		if t, dead := p.World.Dead[c.Node]; dead {
 			deadAt, died = max(deadAt, t), true
 		}
-		cannotRun := c.Phase == crdt.ClaimFailed && !isOutdatedFailure(s, c) || isStoppedByMinority(s, c) || p.World.isPausedByDisk(s, c)
-		failed = failed || cannotRun && !p.World.isDead(c.Node)
+		cannotRun := c.Phase == crdt.ClaimFailed && !world.IsOutdatedFailure(s, c) || world.IsStoppedByMinority(s, c) || p.World.IsPausedByDisk(s, c)
+		failed = failed || cannotRun && !p.World.IsDead(c.Node)
 	}
 	if failed {
 		// A node that counts as dead may have claimed the slot since, and may answer soon.
@@ -46,11 +47,11 @@ func (p *planner) takeoverSchedule(s *appspec.Spec, claims []crdt.Claim, slot in
 // trackVacancies keeps the timers of vacant slots running on a node that cannot or need not fill
 // one.
 func (p *planner) trackVacancies(s *appspec.Spec, claims []crdt.Claim) {
-	if !isRunnable(s) {
+	if !world.IsRunnable(s) {
 		return
 	}
 	for slot := range s.Replicas {
-		if len(p.World.slotHolders(s, claims, slot)) == 0 && p.survey.excessOf(s, slot).why == "" && !p.awaitsEarlierHandover(s, claims, slot) {
+		if len(p.World.SlotHolders(s, claims, slot)) == 0 && p.survey.ExcessOf(s, slot).Why == "" && !p.awaitsEarlierHandover(s, claims, slot) {
 			p.takeoverSchedule(s, claims, slot)
 		}
 	}
@@ -59,14 +60,14 @@ func (p *planner) trackVacancies(s *appspec.Spec, claims []crdt.Claim) {
 // claimVacancy claims at most one vacant slot for which it is this node's turn, and reports whether
 // it did. busy is true if this node still has a claim on the instance.
 func (p *planner) claimVacancy(s *appspec.Spec, claims []crdt.Claim, busy bool) bool {
-	var pick *vacancy
+	var pick *world.Vacancy
 	var isTakeover bool // a takeover, which counts against the budget
-	for _, v := range p.survey.findVacancies(s, claims) {
-		if !isClaimable(s, v.slot) || p.awaitsEarlierHandover(s, claims, v.slot) {
+	for _, v := range p.survey.FindVacancies(s, claims) {
+		if !world.IsClaimable(s, v.Slot) || p.awaitsEarlierHandover(s, claims, v.Slot) {
 			continue
 		}
-		start, delay, perRank := p.takeoverSchedule(s, claims, v.slot)
-		turn := slices.Index(v.turns, p.Self)
+		start, delay, perRank := p.takeoverSchedule(s, claims, v.Slot)
+		turn := slices.Index(v.Turns, p.Self)
 		if pick != nil || busy || turn < 0 || !p.acceptsOwner(s) {
 			continue
 		}
@@ -84,8 +85,8 @@ func (p *planner) claimVacancy(s *appspec.Spec, claims []crdt.Claim, busy bool) 
 	if isTakeover {
 		p.chargeRepair(true, s.Pack)
 	}
-	p.recordReason(p.vacancyDecision(s, claims, pick.slot))
-	p.claimSlot(s, claims, pick.slot)
+	p.recordReason(p.vacancyDecision(s, claims, pick.Slot))
+	p.claimSlot(s, claims, pick.Slot)
 	return true
 }
 
@@ -111,7 +112,7 @@ func (p *planner) newClaim(s *appspec.Spec, claims []crdt.Claim, slot int) crdt.
 }
 
 func (p *planner) startClaim(s *appspec.Spec, claims []crdt.Claim, c crdt.Claim) {
-	need, slot := keptRoom(s), c.Slot
+	need, slot := world.KeptRoom(s), c.Slot
 	p.ownUsage = p.ownUsage.Plus(need)
 	p.reserve(appspec.VMID(s.ID, slot), need)
 	delete(p.out.Timers.Empty, Slot{s.ID, slot})

@@ -4,6 +4,7 @@ import (
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/nodelabel"
+	"github.com/formthefog/formation/crdt/place/plan/world"
 	"github.com/formthefog/formation/internal/codes"
 )
 
@@ -16,33 +17,21 @@ func (p *planner) endAbandonedTask(s *appspec.Spec, c crdt.Claim) bool {
 	if s.Labels[nodelabel.Tasks] != nodelabel.TasksRun {
 		return false
 	}
-	if hasVolumes(s) && s.Phase == appspec.PhaseStopped {
+	if world.HasVolumes(s) && s.Phase == appspec.PhaseStopped {
 		c.SpecGeneration = s.Generation
 	}
 	// A builder's guest says that form run removes it, which is true only of other tasks.
-	if hasVolumes(s) && (s.Phase == appspec.PhaseStopped || c.Why().Code == codes.TaskAbandoned) {
+	if world.HasVolumes(s) && (s.Phase == appspec.PhaseStopped || c.Why().Code == codes.TaskAbandoned) {
 		setReason(&c, codes.TaskAbandoned, "it keeps its cache for the next build")
 	}
 	if c.SpecGeneration < s.Generation || c.Why().Code != codes.TaskAbandoned {
 		return false
 	}
-	if vm, exists := p.VMs[appspec.VMID(c.Instance, c.Slot)]; exists && hasVolumes(s) {
+	if vm, exists := p.VMs[appspec.VMID(c.Instance, c.Slot)]; exists && world.HasVolumes(s) {
 		p.keep[c.Pack] = true
 		p.out.VMs = append(p.out.VMs, unchangedVM(c, vm, false))
 	}
 	c.Phase, c.Ready, c.ReadyAt, c.SSHHostKey, c.MeshKey = crdt.ClaimStopped, false, 0, "", ""
 	p.out.Claims = append(p.out.Claims, c)
 	return true
-}
-
-// needsRoom reports whether a claim counts against its node's capacity.
-func needsRoom(c crdt.Claim) bool { return c.Phase != crdt.ClaimFailed && !isEndedTask(c) }
-
-func isEndedTask(c crdt.Claim) bool {
-	return c.Phase == crdt.ClaimStopped && c.Why().Code == codes.TaskAbandoned
-}
-
-// isAtRest reports whether the VM of a claim has ended by its guest's choice, and stays off.
-func isAtRest(c crdt.Claim) bool {
-	return c.Phase == crdt.ClaimStopped && (c.Why().Code == codes.SwitchedOff || c.Why().Code == codes.TaskAbandoned)
 }

@@ -5,12 +5,13 @@ import (
 	"crypto/sha256"
 	"encoding/binary"
 	"fmt"
-	"strings"
 	"time"
 
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/place"
+	"github.com/formthefog/formation/crdt/place/plan/internal/wording"
+	"github.com/formthefog/formation/crdt/place/plan/world"
 	"github.com/formthefog/formation/internal/codes"
 )
 
@@ -58,7 +59,7 @@ func (p *planner) planRelease(s *appspec.Spec, claims []crdt.Claim, c crdt.Claim
 			p.fetchPack(s.Pack, false) // the machine that has shipped it may be gone at the next start
 		}
 		switch {
-		case exists || !replacesLostData(s, c):
+		case exists || !world.ReplacesLostData(s, c):
 			p.stopVM(s, c, vm, exists)
 		case p.Packs[s.Pack].State != Complete:
 			p.awaitPack(s, c, vm, false)
@@ -167,10 +168,10 @@ func observeMesh(c *crdt.Claim, vm VMStatus) {
 // have a claim must serve the current spec. So a replica that fails stops the rollout, and the
 // others keep serving. The last replica that serves also waits for one that is starting, because
 // the owner may have changed the spec twice.
-func isRolloutTurn(w World, s *appspec.Spec, claims []crdt.Claim, c crdt.Claim) bool {
+func isRolloutTurn(w world.World, s *appspec.Spec, claims []crdt.Claim, c crdt.Claim) bool {
 	serves, coming := false, false
 	for slot := range s.Replicas {
-		best, ok := w.displayedClaim(s, claims, slot)
+		best, ok := w.DisplayedClaim(s, claims, slot)
 		if !ok || slot == c.Slot {
 			continue
 		}
@@ -190,7 +191,7 @@ func wantedVM(s *appspec.Spec, c crdt.Claim) VM {
 	return VM{
 		ID: appspec.VMID(c.Instance, c.Slot), Slot: Slot{c.Instance, c.Slot}, Pack: s.Pack, Run: true,
 		Incarnation: appspec.Incarnation(s, s.Pack), Restart: RestartToken(s), Leased: s.Partition == appspec.PartitionFence, Copied: s.HasCopies(),
-		NeedsRestore: replacesLostData(s, c),
+		NeedsRestore: world.ReplacesLostData(s, c),
 	}
 }
 
@@ -215,7 +216,7 @@ func (p *planner) awaitPack(s *appspec.Spec, c crdt.Claim, vm VMStatus, exists b
 	p.fetchPack(s.Pack, true)
 	pack := p.Packs[s.Pack]
 	if exists {
-		p.retainVM(c, vm, codes.FetchesPack, reasonFetchesNext+withSeparator(": ", pack.Reason))
+		p.retainVM(c, vm, codes.FetchesPack, reasonFetchesNext+wording.WithSeparator(": ", pack.Reason))
 		return
 	}
 	c.Pack, c.SpecGeneration, c.Ready = s.Pack, s.Generation, false
@@ -319,14 +320,14 @@ func shrinkRefusal(s *appspec.Spec, vm VMStatus) string {
 	if name, _ := s.DiskName(); name == "" || vm.Size.Disk <= want {
 		return ""
 	}
-	if hasVolumes(s) {
-		return fmt.Sprintf("its disk and volumes stay at %s together: they cannot become smaller (%s)", formatGiB(vm.Size.Disk), formatGiB(want))
+	if world.HasVolumes(s) {
+		return fmt.Sprintf("its disk and volumes stay at %s together: they cannot become smaller (%s)", wording.FormatGiB(vm.Size.Disk), wording.FormatGiB(want))
 	}
 	use := ""
 	if vm.DiskUsed > 0 {
-		use = ", " + formatGiB(vm.DiskUsed) + " of it in use"
+		use = ", " + wording.FormatGiB(vm.DiskUsed) + " of it in use"
 	}
-	return fmt.Sprintf("its disk stays at %s%s: a disk cannot become smaller (%s)", formatGiB(vm.Size.Disk), use, formatGiB(want))
+	return fmt.Sprintf("its disk stays at %s%s: a disk cannot become smaller (%s)", wording.FormatGiB(vm.Size.Disk), use, wording.FormatGiB(want))
 }
 
 // onlyDiskShrank reports whether a smaller disk is the only change since the VM started. The VM
@@ -335,8 +336,4 @@ func onlyDiskShrank(s *appspec.Spec, vm VMStatus) bool {
 	as := *s
 	as.DiskBytes = vm.Size.Disk
 	return RestartToken(&as) == vm.Restart
-}
-
-func formatGiB(n uint64) string {
-	return strings.TrimSuffix(fmt.Sprintf("%.1f", float64(n)/(1<<30)), ".0") + " GiB"
 }

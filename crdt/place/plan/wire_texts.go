@@ -8,7 +8,7 @@ import (
 // This file has the texts that Plan writes to Claim.Reason. A claim is a signed statement, so these
 // bytes reach nodes of other versions, and the simulator's hashes depend on them. Reword them only
 // with care. Reasons also quote the errors of VMs, fetches, secrets and leases, and the results of
-// unsupportedReason, tooFewVotersReason, overQuota and shrinkRefusal.
+// UnsupportedReason, TooFewVotersReason, overQuota and shrinkRefusal.
 
 func setReason(c *crdt.Claim, code codes.Code, text string) { c.SetReason(codes.Why{Code: code}, text) }
 
@@ -16,7 +16,7 @@ func setReason(c *crdt.Claim, code codes.Code, text string) { c.SetReason(codes.
 const (
 	reasonHandsOver     = "hands over to "          // the replica serves until the new holder is ready
 	reasonStopping      = "stopping"                // the VM is shutting down
-	reasonChangeRefused = "the change is refused: " // the replica keeps its old settings
+	ReasonChangeRefused = "the change is refused: " // the replica keeps its old settings
 	reasonFetchesNext   = "fetches its next pack"   // the old VM runs until the pack is complete
 )
 
@@ -26,7 +26,7 @@ const (
 	reasonAwaitsRollout   = "waits for its turn in the rollout"
 	reasonStartsBeside    = "starts the new release beside the old one"
 	reasonSwitches        = "switches to the new release"
-	reasonUndone          = reasonChangeRefused + "it did not become ready, so the previous release runs"
+	reasonUndone          = ReasonChangeRefused + "it did not become ready, so the previous release runs"
 	reasonDraining        = "this node drains: waits for another node to take it"
 	reasonDrainingVolumes = "this node is draining, but the replica stays: its volumes are here"
 	reasonDrainingData    = "this node is draining, but the replica stays: its data is here, and has no copies"

@@ -1,4 +1,4 @@
-package plan
+package plan_test
 
 import (
 	"slices"
@@ -8,70 +8,73 @@ import (
 
 	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/nodelabel"
+	"github.com/formthefog/formation/crdt/place/plan"
+	"github.com/formthefog/formation/crdt/place/plan/explain"
+	"github.com/formthefog/formation/crdt/place/plan/internal/plantest"
 	"github.com/formthefog/formation/internal/codes"
 )
 
 // withWritten runs db without volumes or copies. Its present VMs have written this much.
-func withWritten(nodes, replicas int, written codes.Written) *cluster {
-	c := newCluster(nodes)
-	c.tick, c.hysteresis = time.Second, 20*time.Second
-	for _, n := range c.nodes {
-		n.reg.Labels = map[string]string{nodelabel.Disks: nodelabel.DisksKept, nodelabel.Volumes: nodelabel.VolumesKept, nodelabel.Copies: nodelabel.CopiesKept}
+func withWritten(nodes, replicas int, written codes.Written) *plantest.Cluster {
+	c := plantest.NewCluster(nodes)
+	c.Tick, c.Hysteresis = time.Second, 20*time.Second
+	for _, n := range c.Nodes {
+		n.Reg.Labels = map[string]string{nodelabel.Disks: nodelabel.DisksKept, nodelabel.Volumes: nodelabel.VolumesKept, nodelabel.Copies: nodelabel.CopiesKept}
 	}
-	c.ship("db", replicas, "p")
-	c.run(time.Minute)
-	for _, n := range c.nodes {
-		for _, vm := range n.vms {
-			vm.report = func(s *VMStatus) { s.Written = written }
+	c.Ship("db", replicas, "p")
+	c.Run(time.Minute)
+	for _, n := range c.Nodes {
+		for _, vm := range n.Vms {
+			vm.Report = func(s *plan.VMStatus) { s.Written = written }
 		}
 	}
-	c.run(2 * time.Second)
+	c.Run(2 * time.Second)
 	return c
 }
 
 func TestOnlyDataKeepsAReplicaWithoutCopiesOnItsNode(t *testing.T) {
 	for name, k := range map[string]struct {
 		replicas int
-		happen   func(c *cluster, home *simNode)
-		says     func(c *cluster, home *simNode) string // if it stays
+		happen   func(c *plantest.Cluster, home *plantest.SimNode)
+		says     func(c *plantest.Cluster, home *plantest.SimNode) string // if it stays
 		want     string
 	}{
-		"death": {1, func(c *cluster, home *simNode) { c.kill(home.id, true) }, func(c *cluster, home *simNode) string {
-			return c.explain(3-home.id, "db")
+		"death": {1, func(c *plantest.Cluster, home *plantest.SimNode) { c.Kill(home.ID, true) }, func(c *plantest.Cluster, home *plantest.SimNode) string {
+			return c.Explain(3-home.ID, "db")
 		}, "which has its data"},
-		"drain": {1, func(_ *cluster, home *simNode) { home.reg.Draining = true }, func(_ *cluster, home *simNode) string {
-			return home.claims[db0].Reason
-		}, reasonDrainingData},
-		"ordered move": {1, func(c *cluster, _ *simNode) {
-			c.change("db", "is moved", func(s *appspec.Spec) { s.Moves = map[int]appspec.Move{0: {ID: "m"}} })
-		}, func(_ *cluster, home *simNode) string {
-			return home.claims[db0].Move.Failed
+		"drain": {1, func(_ *plantest.Cluster, home *plantest.SimNode) { home.Reg.Draining = true }, func(_ *plantest.Cluster, home *plantest.SimNode) string {
+			return home.Claims[plantest.Db0].Reason
+		}, plan.ReasonDrainingData},
+		"ordered move": {1, func(c *plantest.Cluster, _ *plantest.SimNode) {
+			c.Change("db", "is moved", func(s *appspec.Spec) { s.Moves = map[int]appspec.Move{0: {ID: "m"}} })
+		}, func(_ *plantest.Cluster, home *plantest.SimNode) string {
+			return home.Claims[plantest.Db0].Move.Failed
 		}, "the data on its disk has no copies"},
-		"rebalancing": {replicas: 2, happen: func(c *cluster, home *simNode) {
+		"rebalancing": {replicas: 2, happen: func(c *plantest.Cluster, home *plantest.SimNode) {
 			for id := 3; id <= 8; id++ {
-				c.add(id).reg.Labels = home.reg.Labels
+				c.Add(id).Reg.Labels = home.Reg.Labels
 			}
 		}},
 	} {
 		for _, written := range []codes.Written{codes.WrittenNothing, codes.WrittenAtStartUp, codes.WrittenData} {
 			t.Run(name+" with "+string(written), func(t *testing.T) {
 				c := withWritten(2, k.replicas, written)
-				before := c.serving("db")
-				home := c.node(before[0])
+				before := serving(c, "db")
+				home := c.Node(before[0])
 				k.happen(c, home)
-				c.run(5 * time.Minute)
+				c.Run(5 * time.Minute)
 				if written == codes.WrittenData && k.says != nil && !strings.Contains(k.says(c, home), k.want) {
 					t.Errorf("the owner reads %q, want %q", k.says(c, home), k.want)
 				}
-				if written == codes.WrittenData && !home.up {
-					if got := c.serving("db"); got[0] != 0 || !c.world(c.node(3 - home.id)).AwaitedNodes()[home.key] {
+				if written == codes.WrittenData && !home.Up {
+					if got := serving(c, "db"); got[0] != 0 || !c.World(c.Node(3 - home.ID)).AwaitedNodes()[home.Key] {
 						t.Errorf("the replica does not wait for its node: %v", got)
 					}
-					c.start(home.id)
-					c.run(time.Minute)
+					c.Start(home.ID)
+					c.Run(time.Minute)
 				}
-				if got := c.serving("db"); slices.Contains(got, 0) || slices.Equal(got, before) != (written == codes.WrittenData) || len(c.bad) > 0 {
-					t.Errorf("it was on %v, and is on %v: %v\n%s", before, got, c.bad, c.log.String())
+				if got := serving(c, "db"); slices.Contains(got, 0) || slices.Equal(got, before) != (written == codes.WrittenData) || len(c.Bad) > 0 {
+					t.Errorf("it was on %v, and is on %v: %v\n%s", before, got, c.Bad, c.Log.String())
 				}
 			})
 		}
@@ -81,18 +84,18 @@ func TestOnlyDataKeepsAReplicaWithoutCopiesOnItsNode(t *testing.T) {
 func TestFirstDataDuringAMoveKeepsTheReplica(t *testing.T) {
 	moves := map[string]struct {
 		replicas int
-		begin    func(c *cluster, home *simNode)
+		begin    func(c *plantest.Cluster, home *plantest.SimNode)
 	}{
-		"drain": {1, func(_ *cluster, home *simNode) { home.reg.Draining = true }},
-		"drain of one of two": {2, func(c *cluster, home *simNode) {
-			c.add(3).reg.Labels, home.reg.Draining = home.reg.Labels, true
+		"drain": {1, func(_ *plantest.Cluster, home *plantest.SimNode) { home.Reg.Draining = true }},
+		"drain of one of two": {2, func(c *plantest.Cluster, home *plantest.SimNode) {
+			c.Add(3).Reg.Labels, home.Reg.Draining = home.Reg.Labels, true
 		}},
-		"ordered move": {1, func(c *cluster, _ *simNode) {
-			c.change("db", "is moved", func(s *appspec.Spec) { s.Moves = map[int]appspec.Move{0: {ID: "m"}} })
+		"ordered move": {1, func(c *plantest.Cluster, _ *plantest.SimNode) {
+			c.Change("db", "is moved", func(s *appspec.Spec) { s.Moves = map[int]appspec.Move{0: {ID: "m"}} })
 		}},
-		"rebalancing": {2, func(c *cluster, home *simNode) {
+		"rebalancing": {2, func(c *plantest.Cluster, home *plantest.SimNode) {
 			for id := 3; id <= 8; id++ {
-				c.add(id).reg.Labels = home.reg.Labels
+				c.Add(id).Reg.Labels = home.Reg.Labels
 			}
 		}},
 	}
@@ -102,41 +105,41 @@ func TestFirstDataDuringAMoveKeepsTheReplica(t *testing.T) {
 		} {
 			t.Run(move+", reported "+report, func(t *testing.T) {
 				c := withWritten(2, m.replicas, codes.WrittenNothing)
-				before, hasFound := c.serving("db"), false
+				before, hasFound := serving(c, "db"), false
 				for slot, id := range before {
-					home, written := c.node(id), codes.WrittenNothing
-					home.vms[appspec.VMID("db", slot)].report = func(s *VMStatus) {
-						isClaimed := slices.ContainsFunc(c.nodes, func(n *simNode) bool { return n != home && n.claims[Slot{"db", slot}].Phase != "" })
-						if k.atStop && s.Phase == VMStopped || !k.atStop && isClaimed {
+					home, written := c.Node(id), codes.WrittenNothing
+					home.Vms[appspec.VMID("db", slot)].Report = func(s *plan.VMStatus) {
+						isClaimed := slices.ContainsFunc(c.Nodes, func(n *plantest.SimNode) bool { return n != home && n.Claims[plan.Slot{"db", slot}].Phase != "" })
+						if k.atStop && s.Phase == plan.VMStopped || !k.atStop && isClaimed {
 							written, hasFound = codes.WrittenData, true
 						}
 						s.Written, s.IsWrittenAssumed = written, k.isAssumed && written == codes.WrittenData
 					}
 				}
-				home := c.node(before[0])
-				disk := home.vms["db-0"]
+				home := c.Node(before[0])
+				disk := home.Vms["db-0"]
 				m.begin(c, home)
 				for range 300 {
-					c.run(time.Second)
-					for _, n := range c.nodes {
-						for _, vm := range n.vms {
-							if vm.report == nil {
-								vm.report = func(s *VMStatus) { s.Written = codes.WrittenNothing }
+					c.Run(time.Second)
+					for _, n := range c.Nodes {
+						for _, vm := range n.Vms {
+							if vm.Report == nil {
+								vm.Report = func(s *plan.VMStatus) { s.Written = codes.WrittenNothing }
 							}
 						}
 					}
-					spec := c.specs["db"]
+					spec := c.Specs["db"]
 					if !k.isAssumed {
-						if state, _ := c.world(home).MoveOf(&spec, 0); state == MoveDone {
-							t.Fatalf("the move counts as done:\n%s", c.log.String())
+						if state, _ := explain.MoveOf(c.World(home), &spec, 0); state == explain.MoveDone {
+							t.Fatalf("the move counts as done:\n%s", c.Log.String())
 						}
 					}
 				}
-				got := c.serving("db")
-				if !hasFound || slices.Contains(got, 0) || slices.Equal(got, before) == k.isAssumed || !k.isAssumed && home.vms["db-0"] != disk || len(c.bad) > 0 {
-					t.Errorf("it was on %v, and is on %v: %v\n%s", before, got, c.bad, c.log.String())
+				got := serving(c, "db")
+				if !hasFound || slices.Contains(got, 0) || slices.Equal(got, before) == k.isAssumed || !k.isAssumed && home.Vms["db-0"] != disk || len(c.Bad) > 0 {
+					t.Errorf("it was on %v, and is on %v: %v\n%s", before, got, c.Bad, c.Log.String())
 				}
-				if failure := home.claims[db0].Move.Failed; move == "ordered move" && !k.isAssumed && failure != "the data on its disk has no copies" {
+				if failure := home.Claims[plantest.Db0].Move.Failed; move == "ordered move" && !k.isAssumed && failure != "the data on its disk has no copies" {
 					t.Errorf("the move has failed with %q", failure)
 				}
 			})
@@ -150,13 +153,13 @@ func TestClaimKeepsItsDataWhileNoVMRuns(t *testing.T) {
 		"restarted": func(s *appspec.Spec) { s.Restart++ },
 	} {
 		c := withWritten(2, 1, codes.WrittenData)
-		home := c.node(c.holder("db", 0))
-		c.change("db", "is "+name, change)
-		c.run(time.Second)
-		c.kill(home.id, true)
-		c.run(5 * time.Minute)
-		if other := c.node(3 - home.id); len(other.claims) > 0 {
-			t.Errorf("%s: another node has taken the replica over: %+v", name, other.claims)
+		home := c.Node(c.Holder("db", 0))
+		c.Change("db", "is "+name, change)
+		c.Run(time.Second)
+		c.Kill(home.ID, true)
+		c.Run(5 * time.Minute)
+		if other := c.Node(3 - home.ID); len(other.Claims) > 0 {
+			t.Errorf("%s: another node has taken the replica over: %+v", name, other.Claims)
 		}
 	}
 }
@@ -194,7 +197,7 @@ func TestReleaseOnTheSameDiskRunsBesideOnlyAVMThatHasWrittenNothing(t *testing.T
 					k.change(s)
 				}
 			})
-			if vm := h.in.VMs["web-0"]; (vm.Next != nil) != k.beside || (vm.Restart == RestartToken(h.spec())) == k.beside {
+			if vm := h.in.VMs["web-0"]; (vm.Next != nil) != k.beside || (vm.Restart == plan.RestartToken(h.spec())) == k.beside {
 				t.Errorf("the VM is %+v", vm)
 			}
 		})
@@ -205,11 +208,11 @@ func TestFirstDataEndsAnUpdateBeside(t *testing.T) {
 	h := newReleaseHost(t, false)
 	h.oldVMWrites(codes.WrittenNothing)
 	h.release(true, keepsDisk)
-	h.want(Pending, codes.StartsBeside, "one one")
+	h.want(explain.Pending, codes.StartsBeside, "one one")
 	h.oldVMWrites(codes.WrittenData)
-	h.want(Pending, codes.Starting, "one")
+	h.want(explain.Pending, codes.Starting, "one")
 	h.newest(becomesReady)
-	h.want(Success, codes.Ready, "one")
+	h.want(explain.Success, codes.Ready, "one")
 }
 
 func TestReplicaStaysReadyWhileItSwitchesOnTheSameDisk(t *testing.T) {
@@ -217,12 +220,12 @@ func TestReplicaStaysReadyWhileItSwitchesOnTheSameDisk(t *testing.T) {
 	h.oldVMWrites(codes.WrittenNothing)
 	h.release(true, keepsDisk)
 	h.newest(becomesReady)
-	h.want(Pending, codes.Switching, "one one")
+	h.want(explain.Pending, codes.Switching, "one one")
 	if !h.claim().Ready || h.claim().Pack != secondPack {
 		t.Fatalf("want the next VM to serve: %+v", h.claim())
 	}
 	h.oldVMStops()
-	h.want(Success, codes.Ready, "one")
+	h.want(explain.Success, codes.Ready, "one")
 	if h.boots != 2 {
 		t.Errorf("%d boots", h.boots)
 	}
@@ -243,7 +246,9 @@ func TestAnUndoneReleaseRemembersItsConflict(t *testing.T) {
 	for _, code := range []codes.Code{codes.Conflict, codes.Other} {
 		h := newReleaseHost(t, true)
 		h.release(true, keepsDisk)
-		h.newest(func(vm *VMStatus) { vm.Phase, vm.Reason, vm.Why = VMFailed, "any text", codes.Why{Code: code} })
+		h.newest(func(vm *plan.VMStatus) {
+			vm.Phase, vm.Reason, vm.Why = plan.VMFailed, "any text", codes.Why{Code: code}
+		})
 		h.newest(becomesReady)
 		if r := h.claim().Release; r.Undone == "" || r.Conflict != (code == codes.Conflict) {
 			t.Errorf("after a failure with the code %s, the claim has %+v", code, r)

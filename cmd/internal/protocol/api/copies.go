@@ -8,7 +8,8 @@ import (
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/nodelabel"
-	"github.com/formthefog/formation/crdt/place/plan"
+	"github.com/formthefog/formation/crdt/place/plan/explain"
+	"github.com/formthefog/formation/crdt/place/plan/world"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/internal/lists"
 )
@@ -39,8 +40,8 @@ type Protection struct {
 	// LacksRoom is true if standbys have usable copies, and none of them could run the replica.
 	LacksRoom bool `json:"lacks_room,omitempty"`
 	// Loss is what the replica would lose if the holder never returned.
-	Loss      plan.Loss  `json:"loss"`
-	LossSince *time.Time `json:"loss_since"` // with plan.LossSinceTime, if known
+	Loss      world.Loss `json:"loss"`
+	LossSince *time.Time `json:"loss_since"` // with world.LossSinceTime, if known
 	// Waiting is true while a takeover or the holder's own start waits for other nodes. NeedsOwner
 	// means that only the owner's order helps if they never answer.
 	Waiting    bool `json:"waiting"`
@@ -57,11 +58,11 @@ type Protection struct {
 
 // Move is the owner's last order to move a replica.
 type Move struct {
-	Slot    int            `json:"slot"`
-	ID      string         `json:"id"`
-	To      stmt.Key       `json:"to,omitzero"`
-	State   plan.MoveState `json:"state"`
-	Failure string         `json:"failure,omitempty"`
+	Slot    int               `json:"slot"`
+	ID      string            `json:"id"`
+	To      stmt.Key          `json:"to,omitzero"`
+	State   explain.MoveState `json:"state"`
+	Failure string            `json:"failure,omitempty"`
 	// Restarted tells why a VM that ran has moved without its memory.
 	Restarted string `json:"restarted,omitempty"`
 }
@@ -76,7 +77,7 @@ func (i Instance) ProtectionOf(slot int) (Protection, bool) {
 
 // ProtectionsOf describes the copies of an instance, by slot. now becomes the InStepAt of the copies
 // that are in step.
-func ProtectionsOf(w plan.World, spec appspec.Spec, now time.Time) (out []Protection) {
+func ProtectionsOf(w world.World, spec appspec.Spec, now time.Time) (out []Protection) {
 	if !spec.HasCopies() && len(w.Copies[spec.ID]) == 0 {
 		return nil
 	}
@@ -118,8 +119,8 @@ func (s *server) addCopies(i *Instance, v *crdt.View, spec appspec.Spec, now tim
 	}
 	for _, slot := range slices.Sorted(maps.Keys(spec.Moves)) {
 		m := Move{Slot: slot, ID: spec.Moves[slot].ID, To: spec.Moves[slot].To}
-		m.State, m.Failure = w.MoveOf(&spec, slot)
-		m.Restarted = w.WhyMoveRestarted(&spec, slot)
+		m.State, m.Failure = explain.MoveOf(w, &spec, slot)
+		m.Restarted = explain.WhyMoveRestarted(w, &spec, slot)
 		i.Moves = append(i.Moves, m)
 	}
 }

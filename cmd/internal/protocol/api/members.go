@@ -10,7 +10,7 @@ import (
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/place"
-	"github.com/formthefog/formation/crdt/place/plan"
+	"github.com/formthefog/formation/crdt/place/plan/world"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/internal/fence"
 )
@@ -210,7 +210,7 @@ func (q *Quota) addUsage(spec appspec.Spec, claims []crdt.Claim) {
 
 // countedDisk returns the size that a slot's host reports, or else the spec's.
 func countedDisk(spec appspec.Spec, claims []crdt.Claim, slot int) uint64 {
-	return cmp.Or(plan.ReportedDisk(claims, slot), place.Need(spec).Disk)
+	return cmp.Or(world.ReportedDisk(claims, slot), place.Need(spec).Disk)
 }
 
 // findMember returns the current state of one member.

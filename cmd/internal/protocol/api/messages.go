@@ -16,7 +16,7 @@ import (
 	"net/netip"
 	"time"
 
-	"github.com/formthefog/formation/crdt/place/plan"
+	"github.com/formthefog/formation/crdt/place/plan/world"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/internal/codes"
 	"github.com/formthefog/formation/internal/fence"
@@ -199,8 +199,8 @@ type Replica struct {
 	Replaces     stmt.Key `json:"replaces,omitzero"`
 	StartedEmpty bool     `json:"started_empty,omitempty"`
 	// Copies are those on other nodes; never null. Loss is what the replica would lose with its node.
-	Copies []Copy    `json:"copies"`
-	Loss   plan.Loss `json:"loss"`
+	Copies []Copy     `json:"copies"`
+	Loss   world.Loss `json:"loss"`
 }
 
 // Network names the swarm a node belongs to.

@@ -11,7 +11,7 @@ import (
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/nodelabel"
 	"github.com/formthefog/formation/crdt/place"
-	"github.com/formthefog/formation/crdt/place/plan"
+	"github.com/formthefog/formation/crdt/place/plan/explain"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/internal/lists"
 )
@@ -233,10 +233,10 @@ func (s *server) handleWhatIf(r *http.Request, node stmt.Key) (any, error) {
 	case s.World == nil:
 		return nil, Problemf(ExitNotFound, "this node makes no forecasts")
 	}
-	return s.World(v).ForecastDeath(node), nil
+	return explain.ForecastDeath(s.World(v), node), nil
 }
 
 // WhatIf returns what the death of a node would cause.
-func (c *Client) WhatIf(ctx context.Context, node stmt.Key) (plan.Forecast, error) {
-	return get[plan.Forecast](ctx, c, "/v1/nodes/"+node.String()+"/what-if")
+func (c *Client) WhatIf(ctx context.Context, node stmt.Key) (explain.Forecast, error) {
+	return get[explain.Forecast](ctx, c, "/v1/nodes/"+node.String()+"/what-if")
 }

@@ -13,7 +13,7 @@ import (
 
 	"github.com/formthefog/formation/cmd/internal/protocol/accesslog"
 	"github.com/formthefog/formation/cmd/internal/protocol/history"
-	"github.com/formthefog/formation/crdt/place/plan"
+	"github.com/formthefog/formation/crdt/place/plan/explain"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/fogvm/confidential/custody"
 )
@@ -31,7 +31,7 @@ var answers = map[string]reflect.Type{
 	"POST /v1/webhooks/try":             reflect.TypeFor[struct{}](),
 	"POST /v1/node/shutdown":            reflect.TypeFor[Shutdown](),
 	"POST /v1/node/drain":               reflect.TypeFor[DrainRequest](), "GET /v1/nodes": reflect.TypeFor[Node](), "GET /v1/nodes/names": reflect.TypeFor[NodeName](), "POST /v1/nodes/{key}/forget": reflect.TypeFor[Forgotten](), "POST /v1/nodes/{key}/operator": reflect.TypeFor[NodeOperator](), "GET /v1/peers": reflect.TypeFor[Peer](), "GET /v1/mesh": reflect.TypeFor[Mesh](),
-	"GET /v1/nodes/{key}/what-if": reflect.TypeFor[plan.Forecast](),
+	"GET /v1/nodes/{key}/what-if": reflect.TypeFor[explain.Forecast](),
 	"GET /v1/node/flows":          reflect.TypeFor[FlowReport](),
 	"GET /v1/doctor":              reflect.TypeFor[Check](), "GET /v1/instances": reflect.TypeFor[Instance](), "GET /v1/instances/{id}": reflect.TypeFor[Instance](),
 	"GET /v1/instances/{id}/explain": reflect.TypeFor[Explain](), "GET /v1/instances/{id}/logs": reflect.TypeFor[LogLine](),

@@ -10,7 +10,8 @@ import (
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/place"
-	"github.com/formthefog/formation/crdt/place/plan"
+	"github.com/formthefog/formation/crdt/place/plan/explain"
+	"github.com/formthefog/formation/crdt/place/plan/world"
 	"github.com/formthefog/formation/crdt/reach"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/internal/codes"
@@ -150,7 +151,7 @@ func (s *server) convertInstance(v *crdt.View, spec appspec.Spec, now time.Time)
 	return i
 }
 
-// visibleReplicas converts plan.ShownClaims. The claim of a dead node is shown as unhealthy.
+// visibleReplicas converts explain.ShownClaims. The claim of a dead node is shown as unhealthy.
 func (s *server) visibleReplicas(v *crdt.View, spec appspec.Spec) []Replica {
 	alive := map[stmt.Key]string{}
 	for _, c := range v.Claims(spec.ID) {
@@ -159,7 +160,7 @@ func (s *server) visibleReplicas(v *crdt.View, spec appspec.Spec) []Replica {
 	claims := s.Placement.Claims(v, spec.ID) // must follow Live: a node's claims are in doubt once it answers again
 	out := []Replica{}
 	isDead := func(k stmt.Key) bool { return alive[k] == "dead" }
-	for _, c := range plan.ShownClaims(claims, isDead) {
+	for _, c := range explain.ShownClaims(claims, isDead) {
 		live := alive[c.Node]
 		address, address6 := c.SlotAddresses()
 		rep := Replica{
@@ -168,12 +169,12 @@ func (s *server) visibleReplicas(v *crdt.View, spec appspec.Spec) []Replica {
 			SSHHostKey: nilIfEmpty(c.SSHHostKey), Endpoint: nilIfEmpty(c.Endpoint), Accel: nilIfEmpty(c.Accel), Kernel: c.Kernel,
 			StartedAt: unixTimeOrNil(c.StartedAt), ReadyAt: unixTimeOrNil(c.ReadyAt), Live: live,
 			OnTrial: c.IsOnTrial(&spec), Undone: c.WhyUndone(&spec), CrashLoop: c.Release.CrashLoop,
-			Copies: []Copy{}, Loss: plan.LossEverything, DiskBytes: c.Disk, Asleep: c.Asleep && live != "dead", WokenBy: c.WokenBy, Written: c.Written,
+			Copies: []Copy{}, Loss: world.LossEverything, DiskBytes: c.Disk, Asleep: c.Asleep && live != "dead", WokenBy: c.WokenBy, Written: c.Written,
 		}
 		if rep.Undone != "" && c.Release.Conflict {
 			rep.UndoneCode = codes.Conflict
 		}
-		rep.Replaces, rep.StartedEmpty = plan.Replaced(&spec, claims, c, isDead)
+		rep.Replaces, rep.StartedEmpty = world.Replaced(&spec, claims, c, isDead)
 		why := c.Why()
 		if live == "dead" {
 			rep.Phase, rep.Ready, rep.Reason, why = "unhealthy", false, "its node does not answer", codes.Why{Code: codes.NodeSilent}

@@ -16,7 +16,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/protocol/accesslog"
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/appspec"
-	"github.com/formthefog/formation/crdt/place/plan"
+	"github.com/formthefog/formation/crdt/place/plan/world"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/internal/codes"
 	"github.com/formthefog/formation/internal/fence"
@@ -140,7 +140,7 @@ type Config struct {
 	// FreeCapacity returns the capacity that a node's replicas leave. If it is nil, responses omit that.
 	FreeCapacity func(v *crdt.View, n crdt.Node) crdt.Resources
 	// World returns a view with this node's probes. If it is nil, responses omit copies and moves.
-	World   func(v *crdt.View) plan.World
+	World   func(v *crdt.View) world.World
 	Version string
 	// IsUnwritable gives Health.Unwritable. It may be nil, and must not wait for the disk.
 	IsUnwritable func() bool

@@ -5,12 +5,12 @@ import (
 	"time"
 
 	"github.com/formthefog/formation/crdt"
-	"github.com/formthefog/formation/crdt/place/plan"
+	"github.com/formthefog/formation/crdt/place/plan/world"
 )
 
-// WorldCache keeps the latest plan.World, because one response covers many instances. It is safe for concurrent use.
+// WorldCache keeps the latest world.World, because one response covers many instances. It is safe for concurrent use.
 type WorldCache struct {
-	Build func(*crdt.View) plan.World
+	Build func(*crdt.View) world.World
 	// Verdicts returns a number that changes whenever a node is found dead, or answers again.
 	Verdicts func() uint64
 
@@ -18,14 +18,14 @@ type WorldCache struct {
 	view     *crdt.View // this and the next two fields describe what world was built from
 	verdicts uint64
 	builtAt  time.Time
-	world    plan.World
+	world    world.World
 }
 
 // worldLifetime is how long a cached World is used. Doubts about claims end with time alone.
 const worldLifetime = time.Second
 
 // Of returns the World of a view.
-func (c *WorldCache) Of(v *crdt.View) plan.World {
+func (c *WorldCache) Of(v *crdt.View) world.World {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if now, verdicts := time.Now(), c.Verdicts(); c.view != v || c.verdicts != verdicts || now.Sub(c.builtAt) > worldLifetime {

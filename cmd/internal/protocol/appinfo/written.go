@@ -5,7 +5,7 @@ import (
 
 	"github.com/formthefog/formation/cmd/internal/protocol/api"
 	"github.com/formthefog/formation/crdt"
-	"github.com/formthefog/formation/crdt/place/plan"
+	"github.com/formthefog/formation/crdt/place/plan/world"
 	"github.com/formthefog/formation/internal/codes"
 	"github.com/formthefog/formation/internal/lists"
 )
@@ -25,7 +25,7 @@ func MayHaveWritten(i api.Instance) bool {
 
 // KeepsData reports whether a replica must not start afresh on another node.
 func KeepsData(i api.Instance, r api.Replica) bool {
-	return plan.KeepsData(i.Spec.Labels, i.Spec.Env) || HasWrittenData(r)
+	return world.KeepsData(i.Spec.Labels, i.Spec.Env) || HasWrittenData(r)
 }
 
 // HasNoData reports whether a slot is known to have neither volumes nor data on its disk.
@@ -48,6 +48,6 @@ func HasDataWithoutReplica(i api.Instance) bool {
 
 // RisksNothing reports whether the copies of a replica have nothing to protect so far.
 func RisksNothing(i api.Instance, p api.Protection) bool {
-	isNew := p.Epoch == 0 && len(i.StrandedOn) == 0 && !plan.KeepsData(i.Spec.Labels, i.Spec.Env) && !slices.ContainsFunc(i.Replicas, HasRun)
+	isNew := p.Epoch == 0 && len(i.StrandedOn) == 0 && !world.KeepsData(i.Spec.Labels, i.Spec.Env) && !slices.ContainsFunc(i.Replicas, HasRun)
 	return isNew || HasNoData(i, p.Slot)
 }

@@ -29,7 +29,7 @@ import (
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/nodelabel"
-	"github.com/formthefog/formation/crdt/place/plan"
+	"github.com/formthefog/formation/crdt/place/plan/world"
 	"github.com/formthefog/formation/crdt/reach"
 	"github.com/formthefog/formation/crdt/statesync"
 	"github.com/formthefog/formation/crdt/stmt"
@@ -51,7 +51,7 @@ type Host struct {
 // Planner is the part of *reconcile.Reconciler that tells whether this node keeps a replica.
 type Planner interface {
 	Deciding() bool
-	WorldOf(*crdt.View) plan.World
+	WorldOf(*crdt.View) world.World
 }
 
 // Config has the dependencies of a Host.

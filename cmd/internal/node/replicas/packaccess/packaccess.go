@@ -19,7 +19,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/protocol/packproof"
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/appspec"
-	"github.com/formthefog/formation/crdt/place/plan"
+	"github.com/formthefog/formation/crdt/place/plan/world"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/internal/jsonfile"
 	"github.com/formthefog/formation/internal/wakeup"
@@ -34,7 +34,7 @@ type Config struct {
 	Path          string // of the file with the marks
 	Store         *store.Store
 	View          func() *crdt.View
-	World         func(*crdt.View) plan.World
+	World         func(*crdt.View) world.World
 	RemovedDevice func(owner, key stmt.Key) bool
 }
 

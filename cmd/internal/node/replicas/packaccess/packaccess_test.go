@@ -17,7 +17,7 @@ import (
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/authors"
-	"github.com/formthefog/formation/crdt/place/plan"
+	"github.com/formthefog/formation/crdt/place/plan/world"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/store"
 	"github.com/formthefog/formation/store/rootnode"
@@ -70,8 +70,8 @@ func newRig(t *testing.T) *rig {
 func (r *rig) isRemoved(owner, key stmt.Key) bool { return r.removed == [2]stmt.Key{owner, key} }
 
 // worldOf has no nodes but the holders, so none is a spare.
-func (r *rig) worldOf(v *crdt.View) plan.World {
-	w := plan.World{Instances: v.Instances(), Claims: map[string][]crdt.Claim{}, MayRun: func(*appspec.Spec, stmt.Key) bool { return true }}
+func (r *rig) worldOf(v *crdt.View) world.World {
+	w := world.World{Instances: v.Instances(), Claims: map[string][]crdt.Claim{}, MayRun: func(*appspec.Spec, stmt.Key) bool { return true }}
 	for id, node := range r.holders {
 		w.Claims[id] = []crdt.Claim{{Node: node, Instance: id}}
 	}

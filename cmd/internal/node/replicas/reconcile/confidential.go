@@ -13,6 +13,7 @@ import (
 	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/nodelabel"
 	"github.com/formthefog/formation/crdt/place/plan"
+	"github.com/formthefog/formation/crdt/place/plan/world"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/fogvm/confidential/custody"
 	"github.com/formthefog/formation/fogvm/confidential/keyrelay"
@@ -191,7 +192,7 @@ func (r *Reconciler) defineKeeper(ctx context.Context, s *appspec.Spec, pack str
 
 // syncKeepers runs a key keeper for each owner and base among the duties, and keeps those that still have a key
 // that no other has taken over.
-func (r *Reconciler) syncKeepers(ctx context.Context, w plan.World, planned []plan.KeyDuty) error {
+func (r *Reconciler) syncKeepers(ctx context.Context, w world.World, planned []plan.KeyDuty) error {
 	c := r.cfg.Confidential
 	if c == nil {
 		return nil
@@ -237,7 +238,7 @@ func (r *Reconciler) syncKeepers(ctx context.Context, w plan.World, planned []pl
 
 // hasLastKey reports whether a key keeper without a duty must stay, because its successor lacks one of its keys. The
 // successor is this node's key keeper for a newer base, or else that of another node.
-func (r *Reconciler) hasLastKey(w plan.World, keeper vmspec.VM) bool {
+func (r *Reconciler) hasLastKey(w world.World, keeper vmspec.VM) bool {
 	relay := r.cfg.Confidential.Relay
 	instances, known := relay.KeysOf(keeper.ID)
 	if !known { // formd has just started

@@ -12,6 +12,7 @@ import (
 	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/copyrules"
 	"github.com/formthefog/formation/crdt/place/plan"
+	"github.com/formthefog/formation/crdt/place/plan/world"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/fogvm/copies"
 	"github.com/formthefog/formation/fogvm/guestwire"
@@ -133,7 +134,7 @@ func (r *Reconciler) IsRestoreUnsafe(id string) bool {
 }
 
 // standbySlots returns the slots whose SSH host keys this node keeps for a takeover.
-func standbySlots(w plan.World, out plan.Output) (slots []plan.Slot) {
+func standbySlots(w world.World, out plan.Output) (slots []plan.Slot) {
 	for _, instance := range out.Standby {
 		if len(w.Copies[instance]) == 0 {
 			slots = append(slots, plan.Slot{Instance: instance})

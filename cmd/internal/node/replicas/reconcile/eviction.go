@@ -8,7 +8,7 @@ import (
 	"time"
 
 	"github.com/formthefog/formation/crdt/appspec"
-	"github.com/formthefog/formation/crdt/place/plan"
+	"github.com/formthefog/formation/crdt/place/plan/world"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/fogvm/vmhost/vmspec"
 	"github.com/formthefog/formation/internal/wakeup"
@@ -30,7 +30,7 @@ type evictions struct {
 
 // updateEvictions starts an eviction for each VM that needs one, and ends the others. An eviction
 // outlasts the deletion of its instance.
-func (r *Reconciler) updateEvictions(ctx context.Context, w plan.World) {
+func (r *Reconciler) updateEvictions(ctx context.Context, w world.World) {
 	if r.cfg.CutStopShort == nil {
 		return
 	}
@@ -67,7 +67,7 @@ func (r *Reconciler) updateEvictions(ctx context.Context, w plan.World) {
 // mustEvict reports whether this node's VMs of s must end at once. wasLeaving is true after an ordinary
 // change of hosts, which may end the node's rights while a VM without copies still shuts down. A VM with
 // copies has stopped by then, unless the owner has dropped the node without waiting.
-func (r *Reconciler) mustEvict(w plan.World, s *appspec.Spec, wasLeaving bool) bool {
+func (r *Reconciler) mustEvict(w world.World, s *appspec.Spec, wasLeaving bool) bool {
 	if r.cfg.Refuses != nil {
 		if _, refused := r.cfg.Refuses(s); refused {
 			return true

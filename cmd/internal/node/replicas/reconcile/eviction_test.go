@@ -8,7 +8,7 @@ import (
 
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/appspec"
-	"github.com/formthefog/formation/crdt/place/plan"
+	"github.com/formthefog/formation/crdt/place/plan/world"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/fogvm/vmhost/vmspec"
 	"github.com/formthefog/formation/store/rootnode"
@@ -86,7 +86,7 @@ func TestOnlyAProhibitionCutsAStopShort(t *testing.T) {
 
 // No standby can take over while the VM runs.
 func TestAHostThatIsDroppedEvictsAReplicaWithCopies(t *testing.T) {
-	r, w := &Reconciler{}, plan.World{MayRun: func(*appspec.Spec, stmt.Key) bool { return false }}
+	r, w := &Reconciler{}, world.World{MayRun: func(*appspec.Spec, stmt.Key) bool { return false }}
 	if !r.mustEvict(w, &appspec.Spec{Operators: []stmt.Key{{2}}, Replicate: appspec.ReplicateSync}, true) {
 		t.Error("it keeps its whole stop timeout")
 	}

@@ -11,6 +11,7 @@ import (
 
 	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/nodelabel"
+	"github.com/formthefog/formation/crdt/place/plan/explain"
 	"github.com/formthefog/formation/store/rootnode"
 )
 
@@ -48,7 +49,7 @@ func TestVotersThatCannotWriteAreNamed(t *testing.T) {
 		return nil
 	})
 	within(t, 30*time.Second, "the holder sees that two voters cannot write", func() error {
-		e := holder.rec.WorldOf(holder.state.View()).Electorates()
+		e := explain.Electorates(holder.rec.WorldOf(holder.state.View()))
 		if len(e) != 1 || len(e[0].Full) != 2 || !e[0].Lost() {
 			return fmt.Errorf("%+v", e)
 		}

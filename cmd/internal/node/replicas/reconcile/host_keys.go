@@ -18,6 +18,7 @@ import (
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/place/plan"
+	"github.com/formthefog/formation/crdt/place/plan/world"
 	"github.com/formthefog/formation/fogvm/guestwire"
 	"github.com/formthefog/formation/fogvm/vmhost/vmspec"
 	"github.com/formthefog/formation/internal/panics"
@@ -79,7 +80,7 @@ func (k *hostKeyStore) seedOf(id string) guestwire.HostKeySeed {
 }
 
 // derivesHostKey reports whether a VM is confidential. Its key then follows from the instance's, and no node has it.
-func derivesHostKey(w plan.World, vm string) bool {
+func derivesHostKey(w world.World, vm string) bool {
 	instance, _, _ := strings.Cut(vm, "-")
 	s := findSpec(w, instance)
 	return s != nil && s.IsConfidential()
@@ -87,7 +88,7 @@ func derivesHostKey(w plan.World, vm string) bool {
 
 // prepareKey makes sure that a new VM has a key. It returns false while the VM must wait for the key
 // of the slot's other VM. An existing VM may have a key of its own, which update reads.
-func (k *hostKeyStore) prepareKey(ctx context.Context, w plan.World, v plan.VM) bool {
+func (k *hostKeyStore) prepareKey(ctx context.Context, w world.World, v plan.VM) bool {
 	if v.Instance == "" || derivesHostKey(w, v.ID) || slices.ContainsFunc(k.r.cfg.VMs.List(), func(s vmspec.Status) bool { return s.ID == v.ID }) {
 		return true
 	}
@@ -104,7 +105,7 @@ func (k *hostKeyStore) prepareKey(ctx context.Context, w plan.World, v plan.VM) 
 
 // update reads the keys that only the disks have, fetches those of the slots in standby, and
 // deletes those of deleted instances.
-func (k *hostKeyStore) update(ctx context.Context, w plan.World, standby []plan.Slot) {
+func (k *hostKeyStore) update(ctx context.Context, w world.World, standby []plan.Slot) {
 	vms := k.r.cfg.VMs.List()
 	k.mu.Lock()
 	defer k.mu.Unlock()
@@ -144,7 +145,7 @@ func (k *hostKeyStore) update(ctx context.Context, w plan.World, standby []plan.
 
 // fetchPublished asks other nodes for the key in their latest claim on a slot. It reports whether
 // the search is still running. The caller holds mu.
-func (k *hostKeyStore) fetchPublished(ctx context.Context, w plan.World, slot plan.Slot, isUrgent bool) bool {
+func (k *hostKeyStore) fetchPublished(ctx context.Context, w world.World, slot plan.Slot, isUrgent bool) bool {
 	s := findSpec(w, slot.Instance)
 	if s == nil || s.IsConfidential() || k.r.cfg.Streams == nil {
 		return false

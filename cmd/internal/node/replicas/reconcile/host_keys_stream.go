@@ -13,6 +13,7 @@ import (
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/place/plan"
+	"github.com/formthefog/formation/crdt/place/plan/world"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/fogvm/guestwire"
 	"github.com/formthefog/formation/internal/wakeup"
@@ -41,7 +42,7 @@ type hostKeyAnswer struct {
 
 // hostKeySources returns the live nodes that may have a slot's key: those with a claim on the slot,
 // and the standbys.
-func hostKeySources(w plan.World, s *appspec.Spec, slot int, self stmt.Key) (out []stmt.Key) {
+func hostKeySources(w world.World, s *appspec.Spec, slot int, self stmt.Key) (out []stmt.Key) {
 	var all []stmt.Key
 	for _, c := range w.Claims[s.ID] {
 		if c.Slot == slot {
@@ -146,7 +147,7 @@ func (k *hostKeyStore) answerRequest(rates *requestLimiter, from peer.ID, c net.
 }
 
 // mayHaveHostKey reports whether node is the holder of exactly this slot, or stands by for it.
-func mayHaveHostKey(w plan.World, node stmt.Key, slot plan.Slot) bool {
+func mayHaveHostKey(w world.World, node stmt.Key, slot plan.Slot) bool {
 	s := findSpec(w, slot.Instance)
 	if s == nil {
 		return false

@@ -6,7 +6,7 @@ import (
 
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/appspec"
-	"github.com/formthefog/formation/crdt/place/plan"
+	"github.com/formthefog/formation/crdt/place/plan/world"
 	"github.com/formthefog/formation/crdt/reach"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/fogvm/guestwire"
@@ -35,7 +35,7 @@ func (m *GuestMesh) guestMeshConfig(s *appspec.Spec, self stmt.Key) *guestwire.M
 }
 
 // addressClaims gives this node's claims their mesh addresses.
-func (r *Reconciler) addressClaims(view *crdt.View, w plan.World, claims []crdt.Claim) {
+func (r *Reconciler) addressClaims(view *crdt.View, w world.World, claims []crdt.Claim) {
 	if err := r.homes.save(w); err != nil {
 		r.log.Warn("reconcile", "err", err)
 	}
@@ -76,7 +76,7 @@ type meshView interface {
 // from an identity. An IPv4 address is chosen among the identity's candidates, and is given up only
 // if another party of the same owner has the better right. A claim without a mesh key has only a
 // home, which reserves the addresses.
-func (m *GuestMesh) assignAddresses(v meshView, w plan.World, self stmt.Key, claims []crdt.Claim) {
+func (m *GuestMesh) assignAddresses(v meshView, w world.World, self stmt.Key, claims []crdt.Claim) {
 	if m == nil {
 		for i := range claims {
 			claims[i].MeshKey, claims[i].Address, claims[i].Address6, claims[i].Endpoint, claims[i].Home = "", "", "", "", crdt.Home{}
@@ -125,7 +125,7 @@ type rivalClaim struct {
 }
 
 // findRivals searches the claims on all instances, and the addresses of nodes.
-func (m *GuestMesh) findRivals(v meshView, w plan.World, self stmt.Key, own []crdt.Claim) *addressRivals {
+func (m *GuestMesh) findRivals(v meshView, w world.World, self stmt.Key, own []crdt.Claim) *addressRivals {
 	r := &addressRivals{space: m.Space, claims: map[netip.Addr][]rivalClaim{}}
 	add := func(p reach.Party, owners ...stmt.Key) {
 		for _, c := range meshaddr.Claims(m.Space, v, p) {

@@ -7,7 +7,7 @@ import (
 
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/appspec"
-	"github.com/formthefog/formation/crdt/place/plan"
+	"github.com/formthefog/formation/crdt/place/plan/world"
 	"github.com/formthefog/formation/internal/jsonfile"
 	"github.com/formthefog/formation/internal/lists"
 )
@@ -17,7 +17,7 @@ import (
 // node then remembers the addresses, because any of them may claim the slot next.
 type slotHomes struct {
 	path    string
-	last    plan.World
+	last    world.World
 	vacated map[string]map[int]crdt.Home // by instance and slot
 	isDirty bool                         // the file is out of date
 }
@@ -33,7 +33,7 @@ func loadSlotHomes(path string) (*slotHomes, error) {
 }
 
 // observe remembers the slots that have lost their last claim since the previous call.
-func (h *slotHomes) observe(w plan.World) {
+func (h *slotHomes) observe(w world.World) {
 	for id, before := range h.last.Claims { // any order: entries are independent
 		now := w.Claims[id]
 		if len(before) == 0 || len(now) == len(before) && &now[0] == &before[0] { // views share unchanged lists
@@ -56,7 +56,7 @@ func (h *slotHomes) observe(w plan.World) {
 
 // save forgets the slots that are claimed again or deleted, and writes the others to the disk. w
 // must be synchronised.
-func (h *slotHomes) save(w plan.World) error {
+func (h *slotHomes) save(w world.World) error {
 	for id, slots := range h.vacated { // any order: entries are independent
 		for slot := range slots {
 			if _, claimed := homeInClaims(w, id, slot); claimed || findSpec(w, id) == nil {
@@ -79,7 +79,7 @@ func (h *slotHomes) save(w plan.World) error {
 }
 
 // inherit gives each claim that this node has not published yet the home of its slot.
-func (h *slotHomes) inherit(w plan.World, claims []crdt.Claim) {
+func (h *slotHomes) inherit(w world.World, claims []crdt.Claim) {
 	for i := range claims {
 		c := &claims[i]
 		if slices.ContainsFunc(w.Claims[c.Instance], func(o crdt.Claim) bool { return o.Node == c.Node && o.Slot == c.Slot }) {
@@ -96,7 +96,7 @@ func (h *slotHomes) inherit(w plan.World, claims []crdt.Claim) {
 // homeInClaims returns the home that the claims on a slot name. If they differ, the claim that
 // programs have most likely looked up counts: one on a permitted node, a ready one, one with a
 // guest on the mesh, and then the latest.
-func homeInClaims(w plan.World, instance string, slot int) (crdt.Home, bool) {
+func homeInClaims(w world.World, instance string, slot int) (crdt.Home, bool) {
 	s := findSpec(w, instance)
 	claims := lists.Filter(w.Claims[instance], func(c crdt.Claim) bool { return c.Slot == slot && s != nil && c.Owner == s.Owner })
 	if len(claims) == 0 {
@@ -125,7 +125,7 @@ func homeOf(c crdt.Claim) crdt.Home {
 }
 
 // findSpec returns nil for an unknown instance.
-func findSpec(w plan.World, id string) *appspec.Spec {
+func findSpec(w world.World, id string) *appspec.Spec {
 	i, ok := slices.BinarySearchFunc(w.Instances, id, func(s appspec.Spec, id string) int { return cmp.Compare(s.ID, id) })
 	if !ok {
 		return nil

@@ -7,7 +7,7 @@ import (
 
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/appspec"
-	"github.com/formthefog/formation/crdt/place/plan"
+	"github.com/formthefog/formation/crdt/place/plan/world"
 	"github.com/formthefog/formation/crdt/reach"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/wg"
@@ -68,7 +68,7 @@ func TestAddressesOfGuests(t *testing.T) {
 		{"another guest claims an address it may not have", "", []crdt.Claim{{Node: other, Instance: "zzz", Slot: 7, Address: first}}, nil, early, first},
 		{"a node claims an address it may not have", "", nil, []crdt.Node{{Key: other, Address4: netip.MustParseAddr(first)}}, early, first},
 	} {
-		w := plan.World{Claims: map[string][]crdt.Claim{}, Nodes: tt.nodes, MayRun: func(*appspec.Spec, stmt.Key) bool { return true }}
+		w := world.World{Claims: map[string][]crdt.Claim{}, Nodes: tt.nodes, MayRun: func(*appspec.Spec, stmt.Key) bool { return true }}
 		for _, c := range tt.others {
 			w.Claims[c.Instance] = append(w.Claims[c.Instance], c)
 			w.Instances = append(w.Instances, appspec.Spec{ID: c.Instance, Owner: c.Owner, Replicas: 8})
@@ -87,7 +87,7 @@ func TestAddressesOfGuests(t *testing.T) {
 		}
 	}
 	none := []crdt.Claim{{Node: self, Instance: "app", MeshKey: "key", Address: first, Address6: "fd00::1", Endpoint: "192.0.2.1:1"}}
-	(*GuestMesh)(nil).assignAddresses(nil, plan.World{}, self, none)
+	(*GuestMesh)(nil).assignAddresses(nil, world.World{}, self, none)
 	if c := none[0]; c.MeshKey+c.Address+c.Address6+c.Endpoint != "" {
 		t.Errorf("without a mesh: %+v", c)
 	}
@@ -107,7 +107,7 @@ func TestAddressesOfOneNodeDiffer(t *testing.T) {
 		for i, c := range claims {
 			before[i] = c.Address
 		}
-		m.assignAddresses(rankedNodes{}, plan.World{}, stmt.Key{1}, claims)
+		m.assignAddresses(rankedNodes{}, world.World{}, stmt.Key{1}, claims)
 		seen := map[string]bool{}
 		for i, c := range claims {
 			if c.Address == "" || seen[c.Address] || before[i] != "" && before[i] != c.Address || c.Endpoint != "" {

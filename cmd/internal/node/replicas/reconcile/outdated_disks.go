@@ -7,7 +7,7 @@ import (
 
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/appspec"
-	"github.com/formthefog/formation/crdt/place/plan"
+	"github.com/formthefog/formation/crdt/place/plan/world"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/fogvm/vmhost"
 	"github.com/formthefog/formation/fogvm/vmhost/vmspec"
@@ -20,7 +20,7 @@ import (
 // A node cannot notice a run that began and left no claim while that node was off.
 
 // renameOutdatedDisks must run before the VMs of a plan are synced.
-func (r *Reconciler) renameOutdatedDisks(w plan.World) {
+func (r *Reconciler) renameOutdatedDisks(w world.World) {
 	if r.cfg.RenameOutdatedDisks == nil {
 		return
 	}

@@ -16,6 +16,7 @@ import (
 	"golang.org/x/sync/semaphore"
 
 	"github.com/formthefog/formation/crdt/place/plan"
+	"github.com/formthefog/formation/crdt/place/plan/world"
 	"github.com/formthefog/formation/crdt/statesync"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/fogvm/vmhost"
@@ -145,7 +146,7 @@ func (p *packCache) completePacks() []string {
 
 // setWanted replaces the packs to fetch and to keep. whole is true if keep lists every pack that is
 // needed here. Nothing is collected until then.
-func (p *packCache) setWanted(fetch, keep []string, w plan.World, whole bool) {
+func (p *packCache) setWanted(fetch, keep []string, w world.World, whole bool) {
 	sources := map[string][]peer.ID{}
 	for _, c := range fetch {
 		sources[c] = holdersOf(w, c)
@@ -161,7 +162,7 @@ func (p *packCache) setWanted(fetch, keep []string, w plan.World, whole bool) {
 	wakeup.Send(p.work)
 }
 
-func holdersOf(w plan.World, pack string) []peer.ID {
+func holdersOf(w world.World, pack string) []peer.ID {
 	var out []peer.ID
 	for i := range w.Nodes {
 		n := &w.Nodes[i]

@@ -14,7 +14,7 @@ import (
 	"github.com/ipfs/go-cid"
 
 	"github.com/formthefog/formation/crdt/appspec"
-	"github.com/formthefog/formation/crdt/place/plan"
+	"github.com/formthefog/formation/crdt/place/plan/world"
 )
 
 type announceRecorder struct {
@@ -106,7 +106,7 @@ func TestNodeRecordListsNeededPacksFirst(t *testing.T) {
 	slices.Sort(all)
 	p.scanStore(t.Context())
 	runs, elsewhere := []string{all[150], all[199]}, []string{all[120], all[198]}
-	var w plan.World
+	var w world.World
 	for _, c := range append(slices.Clone(elsewhere), runs...) {
 		w.Instances = append(w.Instances, appspec.Spec{Pack: c})
 	}

@@ -12,6 +12,7 @@ import (
 
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/place/plan"
+	"github.com/formthefog/formation/crdt/place/plan/world"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/store"
 	"github.com/formthefog/formation/store/rootnode"
@@ -37,7 +38,7 @@ func TestOddCIDsAreNotKept(t *testing.T) {
 		t.Errorf("leases: %v", p.leases)
 	}
 	good := cidOf("good")
-	p.setWanted(nil, []string{odd, good.String(), "no CID"}, plan.World{}, true)
+	p.setWanted(nil, []string{odd, good.String(), "no CID"}, world.World{}, true)
 	if kept := p.packsToKeep(); len(kept) != 1 || kept[0] != good {
 		t.Errorf("kept: %v", kept)
 	}
@@ -58,7 +59,7 @@ func TestFetchesLeavePinsAlone(t *testing.T) {
 			t.Errorf("pinned: %v", s.pinned)
 		}
 		s.pinned[c.String()] = users
-		p.setWanted(nil, nil, plan.World{}, true)
+		p.setWanted(nil, nil, world.World{}, true)
 		p.collectGarbage(t.Context())
 		if s.here[c.String()] != users {
 			t.Errorf("pinned=%v, but the pack is in the store after GC: %v", users, s.here[c.String()])
@@ -88,7 +89,7 @@ func TestBadPacksWaitLong(t *testing.T) {
 			p := packsOf(s, &now)
 			c := l.add("one", rootnode.RunConfig{})
 			l.setFail(c, tc.err)
-			p.setWanted([]string{c}, nil, plan.World{}, true)
+			p.setWanted([]string{c}, nil, world.World{}, true)
 			try := func(want bool) {
 				t.Helper()
 				got, _ := p.nextFetch()
@@ -126,7 +127,7 @@ func TestFetchesAreMeasured(t *testing.T) {
 	c := cidOf("one").String()
 	now := time.Hour
 	p := packsOf(newFakeStore(l), &now)
-	p.setWanted([]string{c}, []string{c}, plan.World{}, true)
+	p.setWanted([]string{c}, []string{c}, world.World{}, true)
 	if got := p.statusOf([]string{c})[c]; got != (plan.PackStatus{}) {
 		t.Errorf("before: %+v", got)
 	}
@@ -137,7 +138,7 @@ func TestFetchesAreMeasured(t *testing.T) {
 	if got := p.statusOf([]string{c})[c]; got != (plan.PackStatus{State: plan.Complete, Bytes: 70}) {
 		t.Errorf("after: %+v", got)
 	}
-	p.setWanted(nil, nil, plan.World{}, true)
+	p.setWanted(nil, nil, world.World{}, true)
 	if len(p.bytes) != 0 {
 		t.Errorf("kept: %v", p.bytes)
 	}
@@ -148,11 +149,11 @@ func TestANewHolderEndsThePauseAfterFailedFetches(t *testing.T) {
 		l, now := newLibrary(), time.Hour
 		p, c := packsOf(newFakeStore(l), &now), l.add("one", rootnode.RunConfig{})
 		l.setFail(c, failure)
-		held := plan.World{Nodes: []crdt.Node{{Key: stmt.Key{1}, Holds: []string{c}}}}
+		held := world.World{Nodes: []crdt.Node{{Key: stmt.Key{1}, Holds: []string{c}}}}
 		for n, step := range []struct {
-			world plan.World
+			world world.World
 			due   bool
-		}{{plan.World{}, true}, {plan.World{}, false}, {held, retries}, {plan.World{}, false}, {held, false}} {
+		}{{world.World{}, true}, {world.World{}, false}, {held, retries}, {world.World{}, false}, {held, false}} {
 			p.setWanted([]string{c}, nil, step.world, true)
 			got, _ := p.nextFetch()
 			if (got == c) != step.due {

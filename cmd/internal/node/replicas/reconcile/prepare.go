@@ -6,6 +6,7 @@ import (
 
 	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/place/plan"
+	"github.com/formthefog/formation/crdt/place/plan/world"
 	"github.com/formthefog/formation/fogvm/vmhost/vmspec"
 )
 
@@ -17,7 +18,7 @@ type releaseKey struct {
 
 // prepareSpares tells the VM manager which VMs this node may have to start: those of the instances
 // in spare whose packs are complete. spare is sorted.
-func (r *Reconciler) prepareSpares(ctx context.Context, w plan.World, spare []string) {
+func (r *Reconciler) prepareSpares(ctx context.Context, w world.World, spare []string) {
 	if r.cfg.SetStandbyVMs == nil {
 		return
 	}

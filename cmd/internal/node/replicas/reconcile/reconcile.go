@@ -38,6 +38,8 @@ import (
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/place/plan"
+	"github.com/formthefog/formation/crdt/place/plan/explain"
+	"github.com/formthefog/formation/crdt/place/plan/world"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/fogvm/vmhost"
 	"github.com/formthefog/formation/fogvm/vmhost/vmspec"
@@ -65,14 +67,14 @@ type Reconciler struct {
 	leaving      *leaving                   // nil unless the host shuts down
 	applied      map[string]vmDefinition    // last definition of each VM, by ID
 	broken       map[string]definitionError // why a VM could not be defined, by ID
-	world        plan.World
+	world        world.World
 	lastTimers   plan.Timers // of the last plan; read-only
 	hasPublished bool        // this process has published claims
 	publishedIn  uint64      // the view's version after the first claims were published
 
 	// Owned by the loop.
-	ranks      plan.Ranks
-	indexed    plan.World // of the last step, with its index
+	ranks      world.Ranks
+	indexed    world.World // of the last step, with its index
 	timers     plan.Timers
 	served     []string                 // instances that the last plan claims or stands by for
 	spare      []string                 // instances whose pack the last plan keeps for a takeover
@@ -160,15 +162,15 @@ func (r *Reconciler) Draining() bool {
 }
 
 // World returns the input of the last plan.
-func (r *Reconciler) World() plan.World {
+func (r *Reconciler) World() world.World {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	return r.world
 }
 
 // WorldOf combines a view with the results of this node's probes.
-func (r *Reconciler) WorldOf(v *crdt.View) plan.World {
-	w := plan.WorldOf(v, r.cfg.Self, r.cfg.Liveness.Dead())
+func (r *Reconciler) WorldOf(v *crdt.View) world.World {
+	w := world.Of(v, r.cfg.Self, r.cfg.Liveness.Dead())
 	w.Seen = map[stmt.Key]bool{}
 	for i := range w.Instances {
 		for _, k := range w.Instances[i].Voters {
@@ -179,7 +181,7 @@ func (r *Reconciler) WorldOf(v *crdt.View) plan.World {
 	return w
 }
 
-// staleCheck returns a function for plan.World.Stale. It judges other nodes' claims by the view and
+// staleCheck returns a function for world.World.Stale. It judges other nodes' claims by the view and
 // the probes. It judges this node's claims by its VMs, until it has published new claims.
 func (r *Reconciler) staleCheck(v *crdt.View) func(crdt.Claim) string {
 	vms := sync.OnceValue(r.vmStatus)
@@ -187,9 +189,9 @@ func (r *Reconciler) staleCheck(v *crdt.View) func(crdt.Claim) string {
 	return func(c crdt.Claim) string {
 		switch {
 		case c.Node == r.cfg.Self && r.isLeftoverClaim(v, c, vms), c.Node != r.cfg.Self && v.IsFromEarlierBoot(c):
-			return plan.StaleRestarted
+			return world.StaleRestarted
 		case c.Node != r.cfg.Self && detector != nil && detector.Returned(c.Node):
-			return plan.StaleReturned
+			return world.StaleReturned
 		}
 		return ""
 	}
@@ -209,12 +211,12 @@ func (r *Reconciler) isLeftoverClaim(v *crdt.View, c crdt.Claim, vms func() map[
 
 // Explain tells why the replicas of an instance are where they are, and what this node will do
 // next.
-func (r *Reconciler) Explain(v *crdt.View, s *appspec.Spec) plan.Explanation {
+func (r *Reconciler) Explain(v *crdt.View, s *appspec.Spec) explain.Explanation {
 	w := r.WorldOf(v)
 	r.mu.Lock()
 	timers := r.lastTimers
 	r.mu.Unlock()
-	return plan.Explain(plan.Input{
+	return explain.Placement(plan.Input{
 		Now: r.cfg.Now(), Self: r.cfg.Self, World: w, VMs: r.vmStatus(), Copies: r.copyStatus(), Packs: r.packs.statusOf([]string{s.Pack}), Accepts: r.cfg.Accepts, Refuses: r.cfg.Refuses,
 		TakeoverDelay: r.cfg.TakeoverDelay, Hysteresis: r.cfg.Hysteresis, Timers: timers,
 	}, s)
@@ -340,7 +342,7 @@ func (r *Reconciler) shutDownAfterRemoval(ctx context.Context) error {
 	for _, s := range r.cfg.VMs.List() {
 		stopped = append(stopped, vmspec.VM{ID: s.ID, Incarnation: s.Incarnation, Restart: s.Restart})
 	}
-	if err := errors.Join(r.cfg.VMs.Sync(ctx, stopped), r.syncKeepers(ctx, plan.World{}, nil)); err != nil && ctx.Err() == nil {
+	if err := errors.Join(r.cfg.VMs.Sync(ctx, stopped), r.syncKeepers(ctx, world.World{}, nil)); err != nil && ctx.Err() == nil {
 		return fmt.Errorf("shut down the VMs after this node was removed from the network: %w", err)
 	}
 	<-ctx.Done()
@@ -418,7 +420,7 @@ func (r *Reconciler) reconcileOnce(ctx context.Context, view *crdt.View) (time.D
 	r.indexed = ranked
 	// A failure to publish must not keep the node from managing its VMs.
 	nodeErr := r.publishNode(ctx, ranked.Used(r.cfg.Self))
-	r.cfg.Liveness.SetInterest(plan.Interest(ranked, r.cfg.Self))
+	r.cfg.Liveness.SetInterest(world.Interest(ranked, r.cfg.Self))
 	if !r.Deciding() {
 		return 0, errors.Join(nodeErr, r.stopIsolatedVMs(ctx, w))
 	}
@@ -486,7 +488,7 @@ func (r *Reconciler) reconcileOnce(ctx context.Context, view *crdt.View) (time.D
 
 // wantSecrets asks the vault for the secrets of the instances that this node claims or stands by
 // for. It returns a reason for each instance whose secrets or variables are not all here.
-func (r *Reconciler) wantSecrets(view *crdt.View, w plan.World) map[string]string {
+func (r *Reconciler) wantSecrets(view *crdt.View, w world.World) map[string]string {
 	own := lists.Map(w.Own(r.cfg.Self), func(c crdt.Claim) string { return c.Instance })
 	own = append(own, r.served...)
 	slices.Sort(own)
@@ -514,7 +516,7 @@ func (r *Reconciler) wantSecrets(view *crdt.View, w plan.World) map[string]strin
 }
 
 // stopIsolatedVMs stops the replicas that may not run because most of their voters do not answer.
-func (r *Reconciler) stopIsolatedVMs(ctx context.Context, w plan.World) error {
+func (r *Reconciler) stopIsolatedVMs(ctx context.Context, w world.World) error {
 	want := plan.Isolated(w, r.cfg.Self, r.vmStatus())
 	r.mu.Lock()
 	defined := !slices.ContainsFunc(want, func(v plan.VM) bool { _, ok := r.applied[v.ID]; return !ok })
@@ -536,7 +538,7 @@ func (r *Reconciler) existingVMs(vms []plan.VM) []plan.VM {
 	return slices.DeleteFunc(vms, func(v plan.VM) bool { return !here[v.ID] })
 }
 
-func relevantPacks(w plan.World, self stmt.Key) []string {
+func relevantPacks(w world.World, self stmt.Key) []string {
 	var out []string
 	for i := range w.Instances {
 		out = append(out, w.Instances[i].Pack)

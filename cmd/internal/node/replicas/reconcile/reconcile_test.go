@@ -22,6 +22,7 @@ import (
 	"github.com/formthefog/formation/crdt/authors"
 	"github.com/formthefog/formation/crdt/live"
 	"github.com/formthefog/formation/crdt/place/plan"
+	"github.com/formthefog/formation/crdt/place/plan/world"
 	"github.com/formthefog/formation/crdt/statesync"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/fogvm/vmhost"
@@ -59,7 +60,7 @@ type machine struct {
 	prober  *Prober
 	vault   *SecretStore
 	fake    *vmhost.Fake
-	forged  atomic.Pointer[plan.World] // the World that the vault gets instead of the real one
+	forged  atomic.Pointer[world.World] // the World that the vault gets instead of the real one
 	leases  *Leases
 	out     chan struct{} // see Config.Removed; nil: never
 	unserve func(context.Context)
@@ -116,7 +117,7 @@ func (m *machine) start() {
 		Times: live.Config{Interval: 100 * time.Millisecond, Indirect: 250 * time.Millisecond, Timeout: 500 * time.Millisecond},
 	})
 	m.vault = NewSecretStore(SecretStoreConfig{
-		Key: keyOf(m.n), Now: m.clock.now, Dir: filepath.Join(m.dir, "secrets"), Streams: m.end, View: m.state.View, World: func() plan.World {
+		Key: keyOf(m.n), Now: m.clock.now, Dir: filepath.Join(m.dir, "secrets"), Streams: m.end, View: m.state.View, World: func() world.World {
 			if w := m.forged.Load(); w != nil {
 				return *w
 			}

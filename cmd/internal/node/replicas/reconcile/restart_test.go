@@ -9,7 +9,7 @@ import (
 	"time"
 
 	"github.com/formthefog/formation/crdt/appspec"
-	"github.com/formthefog/formation/crdt/place/plan"
+	"github.com/formthefog/formation/crdt/place/plan/explain"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/store/rootnode"
 )
@@ -42,8 +42,8 @@ func TestReplicaIsNotReportedRunningAfterPowerCut(t *testing.T) {
 				for _, m := range []*machine{host, other} {
 					v := m.state.View()
 					s, _ := v.Instance(web.id)
-					word, reason := plan.Status(m.rec.WorldOf(v), &s)
-					if word != plan.Success {
+					word, reason := explain.Status(m.rec.WorldOf(v), &s)
+					if word != explain.Success {
 						waits++
 					} else if !serves() {
 						t.Fatalf("node %d reports %s %s, but no replica is serving", m.n, word, reason)

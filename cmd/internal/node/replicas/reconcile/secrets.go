@@ -17,7 +17,7 @@ import (
 
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/appspec"
-	"github.com/formthefog/formation/crdt/place/plan"
+	"github.com/formthefog/formation/crdt/place/plan/world"
 	"github.com/formthefog/formation/crdt/seal"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/fogvm/guestwire"
@@ -44,8 +44,8 @@ type SecretStoreConfig struct {
 	Key     ed25519.PrivateKey // this node's
 	Streams Streams
 	View    func() *crdt.View
-	World   func() plan.World // of the current view
-	Dir     string            // stores secrets received from other nodes; empty: memory only
+	World   func() world.World // of the current view
+	Dir     string             // stores secrets received from other nodes; empty: memory only
 	Now     func() time.Duration
 	Logger  *slog.Logger
 }
@@ -102,7 +102,7 @@ func (v *SecretStore) Changed() <-chan struct{} { return v.changed }
 
 // Want sets the instances whose secrets this node needs, and forgets all others. It returns a
 // reason for each instance that still lacks secrets.
-func (v *SecretStore) Want(view *crdt.View, w plan.World, instances []string) map[string]string {
+func (v *SecretStore) Want(view *crdt.View, w world.World, instances []string) map[string]string {
 	v.mu.Lock()
 	defer v.mu.Unlock()
 	missing := map[string]string{}
@@ -222,7 +222,7 @@ func (v *SecretStore) wholeSecrets(id string) []guestwire.Secret {
 
 // secretSources returns the other nodes that may have an instance's secrets: first those that run
 // it, then its standbys, and last those to which the owner encrypted them.
-func secretSources(view *crdt.View, w plan.World, id string, self stmt.Key) []stmt.Key {
+func secretSources(view *crdt.View, w world.World, id string, self stmt.Key) []stmt.Key {
 	claims := slices.DeleteFunc(slices.Clone(view.Claims(id)), func(c crdt.Claim) bool { return c.Phase == crdt.ClaimFailed })
 	order := func(c crdt.Claim) int {
 		switch {

@@ -17,7 +17,8 @@ import (
 
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/appspec"
-	"github.com/formthefog/formation/crdt/place/plan"
+	"github.com/formthefog/formation/crdt/place/plan/explain"
+	"github.com/formthefog/formation/crdt/place/plan/world"
 	"github.com/formthefog/formation/crdt/seal"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/store/rootnode"
@@ -215,7 +216,7 @@ func TestSecretsWaitForTheOwner(t *testing.T) {
 		return fmt.Errorf("claims %+v", second.state.View().Claims(o.id))
 	})
 	spec, _ := second.state.View().Instance(o.id)
-	if word, reason := plan.Status(second.rec.WorldOf(second.state.View()), &spec); word != plan.Pending || !strings.Contains(reason, "run form secret sync web") {
+	if word, reason := explain.Status(second.rec.WorldOf(second.state.View()), &spec); word != explain.Pending || !strings.Contains(reason, "run form secret sync web") {
 		t.Errorf("status %s: %s", word, reason)
 	}
 	if vms := second.vms.List(); len(vms) != 0 {
@@ -363,7 +364,7 @@ func FuzzSecretQuestion(f *testing.F) {
 	view := crdt.NewState(network, stmt.Key{}, crdt.NewModel()).View()
 	f.Fuzz(func(t *testing.T, asked []byte) {
 		v := NewSecretStore(SecretStoreConfig{
-			Key: keyOf(1), View: func() *crdt.View { return view }, World: func() plan.World { return plan.World{} }, Now: func() time.Duration { return 0 },
+			Key: keyOf(1), View: func() *crdt.View { return view }, World: func() world.World { return world.World{} }, Now: func() time.Duration { return 0 },
 		})
 		v.known[appspec.DocID{7}.String()] = []crdt.Secret{{Name: "DB"}}
 		v.values[appspec.DocID{7}.String()] = map[string]seal.Frame{"DB": append(make(seal.Frame, 32), hunter...)}

@@ -5,7 +5,7 @@ import (
 
 	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/nodelabel"
-	"github.com/formthefog/formation/crdt/place/plan"
+	"github.com/formthefog/formation/crdt/place/plan/world"
 	"github.com/formthefog/formation/fogvm/guestwire"
 	"github.com/formthefog/formation/fogvm/guestwire/guestconfig"
 	"github.com/formthefog/formation/store/rootnode"
@@ -22,7 +22,7 @@ func TestTaskStartsNothingAndKeepsNothing(t *testing.T) {
 		g.User != "app" || g.Project != "shop" || task.ID != "one" || len(task.Folders) != 1 || len(root.Run.Volumes) != 1 {
 		t.Errorf("guest %+v, task %+v, pack %+v", g, task, root.Run)
 	}
-	w, vm := plan.World{Instances: []appspec.Spec{*s}}, appspec.VMID(s.ID, 0)
+	w, vm := world.World{Instances: []appspec.Spec{*s}}, appspec.VMID(s.ID, 0)
 	if isTaskVM(w, vm, s.Owner.String()) {
 		t.Error("isTaskVM is true without the task label, so the disks would be discarded")
 	}

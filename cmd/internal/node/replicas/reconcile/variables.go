@@ -6,6 +6,7 @@ import (
 
 	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/place/plan"
+	"github.com/formthefog/formation/crdt/place/plan/world"
 	"github.com/formthefog/formation/crdt/variable"
 	"github.com/formthefog/formation/fogvm/guestwire/guestconfig"
 	"github.com/formthefog/formation/fogvm/vmhost/vmspec"
@@ -14,7 +15,7 @@ import (
 // Variables has the keys of sealed variables. *variablekeys.Store implements it.
 type Variables interface {
 	// Want gets the instances that the node runs or stands by for, sorted. It returns a reason for each instance that lacks keys.
-	Want(w plan.World, served []string) map[string]string
+	Want(w world.World, served []string) map[string]string
 	OpenValue(variable.Sealed) (string, error)
 }
 

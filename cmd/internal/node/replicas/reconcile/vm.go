@@ -22,6 +22,7 @@ import (
 	"github.com/formthefog/formation/crdt/nodelabel"
 	"github.com/formthefog/formation/crdt/place"
 	"github.com/formthefog/formation/crdt/place/plan"
+	"github.com/formthefog/formation/crdt/place/plan/world"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/fogvm/guestwire"
 	"github.com/formthefog/formation/fogvm/guestwire/guestconfig"
@@ -126,7 +127,7 @@ func unixOf(t time.Time) int64 {
 	return t.Unix()
 }
 
-func (r *Reconciler) syncVMs(ctx context.Context, w plan.World, want []plan.VM) error {
+func (r *Reconciler) syncVMs(ctx context.Context, w world.World, want []plan.VM) error {
 	r.mu.Lock()
 	before := maps.Clone(r.applied)
 	r.mu.Unlock()
@@ -209,7 +210,7 @@ func onlyEndsVMs(before, now map[string]vmDefinition) bool {
 }
 
 // isTaskVM reports whether a VM belongs to a task of this owner. Its disks are not set aside.
-func isTaskVM(w plan.World, vm, owner string) bool {
+func isTaskVM(w world.World, vm, owner string) bool {
 	instance, _, _ := strings.Cut(vm, "-")
 	s := findSpec(w, instance)
 	if s == nil || s.Owner.String() != owner {

@@ -13,7 +13,7 @@ import (
 
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/appspec"
-	"github.com/formthefog/formation/crdt/place/plan"
+	"github.com/formthefog/formation/crdt/place/plan/world"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/crdt/variable"
 	"github.com/formthefog/formation/internal/framing"
@@ -81,7 +81,7 @@ func (f *fetch) update(spec *appspec.Spec, isUrgent bool, listSources func() []s
 func (f *fetch) isHopeful() bool { return len(f.sources) > 0 && f.rounds < roundsBeforeHelp }
 
 // listSources returns the other nodes that may have an instance's keys: its hosts, its standbys, and those with its pack.
-func listSources(w plan.World, spec *appspec.Spec, self stmt.Key) []stmt.Key {
+func listSources(w world.World, spec *appspec.Spec, self stmt.Key) []stmt.Key {
 	all := append(lists.Map(w.Claims[spec.ID], func(c crdt.Claim) stmt.Key { return c.Node }), w.Standbys(spec)...)
 	for i := range w.Nodes {
 		if slices.Contains(w.Nodes[i].Holds, spec.Pack) {

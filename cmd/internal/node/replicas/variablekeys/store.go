@@ -25,7 +25,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/protocol/jobspec"
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/appspec"
-	"github.com/formthefog/formation/crdt/place/plan"
+	"github.com/formthefog/formation/crdt/place/plan/world"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/crdt/variable"
 	"github.com/formthefog/formation/internal/lists"
@@ -52,7 +52,7 @@ type Config struct {
 	Dir     string
 	Streams Streams
 	View    func() *crdt.View
-	World   func(*crdt.View) plan.World
+	World   func(*crdt.View) world.World
 	Changed func() // called when Want would answer differently
 	Logger  *slog.Logger
 }
@@ -179,7 +179,7 @@ func listNeeded(v *crdt.View, spec *appspec.Spec) []variable.Sealed {
 
 // Want names the instances that this node runs or stands by for, sorted. It returns a reason for each instance of w
 // that cannot start here, because keys are missing.
-func (s *Store) Want(w plan.World, served []string) map[string]string {
+func (s *Store) Want(w world.World, served []string) map[string]string {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	reasons, wanted := map[string]string{}, map[string]*fetch{}

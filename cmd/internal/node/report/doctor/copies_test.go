@@ -8,7 +8,7 @@ import (
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/nodelabel"
-	"github.com/formthefog/formation/crdt/place/plan"
+	"github.com/formthefog/formation/crdt/place/plan/world"
 	"github.com/formthefog/formation/crdt/stmt"
 )
 
@@ -18,14 +18,14 @@ func TestCopiesAreMissingOnlyIfTheNetworkHasNodesForThem(t *testing.T) {
 		nodes  int
 		state  crdt.CopyState // of the one standby
 		dead   bool
-		loss   plan.Loss
+		loss   world.Loss
 		doctor string
 	}{
-		"one node":                   {nodes: 1, loss: plan.LossEverything, doctor: "ok no second node"},
-		"two nodes in step":          {nodes: 2, state: crdt.CopyInStep, loss: plan.LossNothing, doctor: "ok the copies of 1 replica are in step"},
-		"a third node has no copy":   {nodes: 3, state: crdt.CopyInStep, loss: plan.LossNothing, doctor: "warn db/0 (id): 1 of 2 standbys"},
-		"the only standby is behind": {nodes: 2, state: crdt.CopyBehind, loss: plan.LossSinceTime, doctor: "warn db/0 (id): 0 of 2 standbys"},
-		"the only standby is dead":   {nodes: 2, state: crdt.CopyInStep, dead: true, loss: plan.LossEverything, doctor: "warn db/0 (id): 0 of 2 standbys"},
+		"one node":                   {nodes: 1, loss: world.LossEverything, doctor: "ok no second node"},
+		"two nodes in step":          {nodes: 2, state: crdt.CopyInStep, loss: world.LossNothing, doctor: "ok the copies of 1 replica are in step"},
+		"a third node has no copy":   {nodes: 3, state: crdt.CopyInStep, loss: world.LossNothing, doctor: "warn db/0 (id): 1 of 2 standbys"},
+		"the only standby is behind": {nodes: 2, state: crdt.CopyBehind, loss: world.LossSinceTime, doctor: "warn db/0 (id): 0 of 2 standbys"},
+		"the only standby is dead":   {nodes: 2, state: crdt.CopyInStep, dead: true, loss: world.LossEverything, doctor: "warn db/0 (id): 0 of 2 standbys"},
 	} {
 		own := &crdt.Copy{Origin: 1, Epoch: 1, Holder: holder, Holds: true}
 		parts := []crdt.Claim{{Node: holder, Instance: "id", Phase: crdt.ClaimRunning, Copy: own}}
@@ -33,7 +33,7 @@ func TestCopiesAreMissingOnlyIfTheNetworkHasNodesForThem(t *testing.T) {
 			own.Peers = []crdt.CopyPeer{{Node: standby, State: one.state, BehindBytes: 5}}
 			parts = append(parts, crdt.Claim{Node: standby, Instance: "id", CopyOnly: true, Copy: &crdt.Copy{Origin: 1, HasCopy: true, Whole: true}})
 		}
-		w := plan.World{
+		w := world.World{
 			Instances: []appspec.Spec{{ID: "id", Name: "db", Replicas: 1, Replicate: appspec.ReplicateSync}},
 			Claims:    map[string][]crdt.Claim{"id": parts[:1]}, Copies: map[string][]crdt.Claim{"id": parts},
 			MayRun: func(*appspec.Spec, stmt.Key) bool { return true },

@@ -30,6 +30,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/protocol/text/phrase"
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/place/plan"
+	"github.com/formthefog/formation/crdt/place/plan/world"
 	"github.com/formthefog/formation/crdt/statesync"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/internal/wakeup"
@@ -40,7 +41,7 @@ import (
 type Planner interface {
 	Deciding() bool
 	Undecided() time.Duration
-	WorldOf(*crdt.View) plan.World
+	WorldOf(*crdt.View) world.World
 }
 
 // Config has the parts that a Doctor looks at.

@@ -15,7 +15,8 @@ import (
 	"github.com/formthefog/formation/cmd/internal/protocol/api"
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/appspec"
-	"github.com/formthefog/formation/crdt/place/plan"
+	"github.com/formthefog/formation/crdt/place/plan/explain"
+	"github.com/formthefog/formation/crdt/place/plan/world"
 	"github.com/formthefog/formation/crdt/statesync"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/internal/testing/golden"
@@ -37,8 +38,8 @@ func TestDoctorFindingsAndFixes(t *testing.T) {
 		}
 		return []peerReport{{peer: key(2)}, w}
 	}
-	vote := func(name string, voters, dead, gone byte) plan.VoterHealth {
-		e := plan.VoterHealth{Spec: &appspec.Spec{ID: strings.Repeat(name, 40), Name: name, Partition: appspec.PartitionFence}}
+	vote := func(name string, voters, dead, gone byte) explain.VoterHealth {
+		e := explain.VoterHealth{Spec: &appspec.Spec{ID: strings.Repeat(name, 40), Name: name, Partition: appspec.PartitionFence}}
 		for n := range voters {
 			switch k := key(n + 1); {
 			case n < dead:
@@ -50,7 +51,7 @@ func TestDoctorFindingsAndFixes(t *testing.T) {
 		}
 		return e
 	}
-	votes := func(list ...plan.VoterHealth) []plan.VoterHealth { return list }
+	votes := func(list ...explain.VoterHealth) []explain.VoterHealth { return list }
 	lines := func(list ...reconcile.Link) map[stmt.Key]reconcile.Link {
 		out := map[stmt.Key]reconcile.Link{}
 		for i, l := range list {
@@ -115,7 +116,7 @@ func TestDoctorFindingsAndFixes(t *testing.T) {
 		{"a voter is gone", votersCheck(votes(vote("b", 5, 0, 1)), show)},
 		{"no majority is left", votersCheck(votes(vote("a", 7, 3, 0), vote("b", 3, 1, 1), vote("c", 5, 0, 1)), show)},
 		{"many voters are dead", votersCheck(votes(vote("a", 7, 5, 0), vote("b", 3, 2, 0)), show)},
-		{"a voter cannot write", votersCheck(votes(plan.VoterHealth{
+		{"a voter cannot write", votersCheck(votes(explain.VoterHealth{
 			Spec: &appspec.Spec{
 				ID:   "a",
 				Name: "a", Voters: []stmt.Key{key(1), key(2), key(3)},
@@ -123,8 +124,8 @@ func TestDoctorFindingsAndFixes(t *testing.T) {
 			}, Full: []stmt.Key{key(2)},
 		}), show)},
 		{"no voters", votersCheck(votes(vote("a", 0, 0, 0)), show)},
-		{"an owner is over its quota", quotaCheck([]plan.Overrun{{Owner: key(3), Over: 2, All: 5, Why: "over its owner's quota: 3 replicas allowed"}})},
-		{"owners are over their quotas", quotaCheck([]plan.Overrun{{Owner: key(3), Over: 1, All: 1, Why: "a"}, {Owner: key(4), Over: 2, All: 2, Why: "b"}})},
+		{"an owner is over its quota", quotaCheck([]world.Overrun{{Owner: key(3), Over: 2, All: 5, Why: "over its owner's quota: 3 replicas allowed"}})},
+		{"owners are over their quotas", quotaCheck([]world.Overrun{{Owner: key(3), Over: 1, All: 1, Why: "a"}, {Owner: key(4), Over: 2, All: 2, Why: "b"}})},
 		{"an owner is closed", closedOwnersCheck([]stmt.Key{key(5)})},
 		{"owners are closed", closedOwnersCheck([]stmt.Key{key(5), key(6), key(7)})},
 	} {
@@ -143,7 +144,7 @@ func TestDoctorFindingsAndFixes(t *testing.T) {
 func TestDoctorChecksOwners(t *testing.T) {
 	self, owner := stmt.Key{1}, stmt.Key{2}
 	quota := stmt.Quota{}
-	w := plan.World{Nodes: []crdt.Node{{Key: self}}, Quota: func(stmt.Key) (stmt.Quota, bool) { return quota, true }}
+	w := world.World{Nodes: []crdt.Node{{Key: self}}, Quota: func(stmt.Key) (stmt.Quota, bool) { return quota, true }}
 	names := func(closed ...stmt.Key) (out []string) {
 		for _, c := range swarmChecks(w, closed, stmt.Key.Short) {
 			out = append(out, c.Name+" "+c.State)

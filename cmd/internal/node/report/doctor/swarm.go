@@ -13,7 +13,8 @@ import (
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/nodelabel"
-	"github.com/formthefog/formation/crdt/place/plan"
+	"github.com/formthefog/formation/crdt/place/plan/explain"
+	"github.com/formthefog/formation/crdt/place/plan/world"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/internal/lists"
 )
@@ -21,8 +22,8 @@ import (
 // These checks only warn. Otherwise any owner could make doctor fail on every node.
 
 // swarmChecks checks what owners have signed. The node must be synchronised.
-func swarmChecks(w plan.World, closed []stmt.Key, show func(stmt.Key) string) (out []api.Check) {
-	if list := w.Electorates(); len(list) > 0 {
+func swarmChecks(w world.World, closed []stmt.Key, show func(stmt.Key) string) (out []api.Check) {
+	if list := explain.Electorates(w); len(list) > 0 {
 		out = append(out, votersCheck(list, show))
 	}
 	if c, ok := copiesCheck(CountCopies(w.Counted())); ok {
@@ -39,18 +40,18 @@ func swarmChecks(w plan.World, closed []stmt.Key, show func(stmt.Key) string) (o
 
 // votersCheck reports the instance that lacks voters most: first one that has lost its majority,
 // then the one with the most voters missing.
-func votersCheck(list []plan.VoterHealth, show func(stmt.Key) string) api.Check {
-	lacking := lists.Filter(list, func(e plan.VoterHealth) bool { return e.Lost() || e.Away() > 0 })
+func votersCheck(list []explain.VoterHealth, show func(stmt.Key) string) api.Check {
+	lacking := lists.Filter(list, func(e explain.VoterHealth) bool { return e.Lost() || e.Away() > 0 })
 	if len(lacking) == 0 {
 		return api.Check{Name: "voters", State: "ok", Detail: "the voters of " + phrase.Count(len(list), "instance") + " are available"}
 	}
-	rank := func(e plan.VoterHealth) int {
+	rank := func(e explain.VoterHealth) int {
 		if e.Lost() {
 			return -1
 		}
 		return 0
 	}
-	e := slices.MinFunc(lacking, func(a, b plan.VoterHealth) int {
+	e := slices.MinFunc(lacking, func(a, b explain.VoterHealth) int {
 		return cmp.Or(cmp.Compare(rank(a), rank(b)), cmp.Compare(b.Away(), a.Away()))
 	})
 	c := api.Check{Name: "voters", State: "warn"}
@@ -93,7 +94,7 @@ func copiesCheck(census CopyCensus) (c api.Check, ok bool) {
 	}
 	if len(census.Short) == 0 {
 		c = api.Check{Name: "copies", State: "ok", Detail: "the copies of " + phrase.Count(all, "replica") + " are in step"}
-		if census.ByLoss[plan.LossEverything] > 0 {
+		if census.ByLoss[world.LossEverything] > 0 {
 			c.Detail = "no second node can keep copies of " + phrase.Count(all, "replica") + " yet"
 		}
 		return c, all > 0
@@ -107,8 +108,8 @@ func copiesCheck(census CopyCensus) (c api.Check, ok bool) {
 	return c, true
 }
 
-func quotaCheck(list []plan.Overrun) api.Check {
-	o := slices.MaxFunc(list, func(a, b plan.Overrun) int { return cmp.Compare(a.Over, b.Over) })
+func quotaCheck(list []world.Overrun) api.Check {
+	o := slices.MaxFunc(list, func(a, b world.Overrun) int { return cmp.Compare(a.Over, b.Over) })
 	c := api.Check{Name: "quotas", State: "warn"}
 	c.Detail = fmt.Sprintf("%d of %s of owner %s may not run as specified: %s", o.Over, phrase.Count(o.All, "replica"), o.Owner, o.Why)
 	if n := len(list) - 1; n > 0 {
@@ -132,7 +133,7 @@ func closedOwnersCheck(list []stmt.Key) api.Check {
 type CopyCensus struct {
 	ByState     map[crdt.CopyState]int
 	BehindBytes uint64
-	ByLoss      map[plan.Loss]int // replicas
+	ByLoss      map[world.Loss]int // replicas
 	// Short are the replicas with fewer standbys in step than they should have.
 	Short []copiedReplica
 }
@@ -143,10 +144,10 @@ type copiedReplica struct {
 }
 
 // CountCopies takes the census that the check of copies and the metrics share.
-func CountCopies(w plan.World) CopyCensus {
+func CountCopies(w world.World) CopyCensus {
 	c := CopyCensus{
 		ByState: map[crdt.CopyState]int{crdt.CopyInStep: 0, crdt.CopyCatchingUp: 0, crdt.CopyBehind: 0, crdt.CopyLost: 0},
-		ByLoss:  map[plan.Loss]int{plan.LossNothing: 0, plan.LossSeconds: 0, plan.LossSinceTime: 0, plan.LossEverything: 0},
+		ByLoss:  map[world.Loss]int{world.LossNothing: 0, world.LossSeconds: 0, world.LossSinceTime: 0, world.LossEverything: 0},
 	}
 	// A small network cannot have all the copies that a spec asks for, and its operator knows that.
 	possible := lists.Count(w.Nodes, func(n crdt.Node) bool {

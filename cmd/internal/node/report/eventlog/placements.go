@@ -12,6 +12,8 @@ import (
 	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/nodelabel"
 	"github.com/formthefog/formation/crdt/place/plan"
+	"github.com/formthefog/formation/crdt/place/plan/explain"
+	"github.com/formthefog/formation/crdt/place/plan/world"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/internal/codes"
 	"github.com/formthefog/formation/internal/lists"
@@ -28,7 +30,7 @@ type Placements struct {
 	slots map[plan.Slot]slotPlacement
 
 	standbys map[string]standbys // by instance
-	ranks    plan.Ranks
+	ranks    world.Ranks
 }
 
 // slotPlacement is what Placements remembers of one slot.
@@ -47,7 +49,7 @@ func (p *Placements) Observe(v *crdt.View, dead map[stmt.Key]time.Duration) (eve
 	if v == p.view && maps.EqualFunc(dead, p.dead, func(_, _ time.Duration) bool { return true }) {
 		return nil
 	}
-	c := placementChange{before: p.view, now: v, returned: p.Returned, world: plan.WorldOf(v, stmt.Key{}, dead)}
+	c := placementChange{before: p.view, now: v, returned: p.Returned, world: world.Of(v, stmt.Key{}, dead)}
 	slots := p.findPlacements(v, dead)
 	for key := range p.slots {
 		if _, isClaimed := slots[key]; !isClaimed {
@@ -79,7 +81,7 @@ func (p *Placements) findPlacements(v *crdt.View, dead map[stmt.Key]time.Duratio
 	isDead := func(k stmt.Key) bool { _, is := dead[k]; return is }
 	for _, spec := range v.Instances() {
 		claims := v.Claims(spec.ID)
-		shown := plan.ShownClaims(claims, isDead)
+		shown := explain.ShownClaims(claims, isDead)
 		for _, c := range claims {
 			key := plan.Slot{Instance: spec.ID, Slot: c.Slot}
 			s := slots[key]
@@ -100,7 +102,7 @@ func (p *Placements) findPlacements(v *crdt.View, dead map[stmt.Key]time.Duratio
 type placementChange struct {
 	before, now *crdt.View
 	returned    stmt.Key
-	world       plan.World // of now
+	world       world.World // of now
 }
 
 func (c placementChange) nodeName(k stmt.Key) string {
@@ -146,7 +148,7 @@ func (c placementChange) describe(key plan.Slot, was slotPlacement, now *slotPla
 	case now.former.Node.IsZero(), now.former.Node == arrived.Node:
 		e.Kind, e.Text, now.reason = history.KindReplicaStarted, fmt.Sprintf("%s started on %s", replica, name), ""
 	default:
-		now.reason = c.world.ExplainMove(&spec, now.former, arrived, now.reason)
+		now.reason = explain.Move(c.world, &spec, now.former, arrived, now.reason)
 	}
 	if e.Reason = now.reason; e.Kind == history.KindReplicaMoved && c.startsEmpty(&spec, now.former, arrived) {
 		e.Text += ", with empty volumes"
@@ -171,7 +173,7 @@ func (c placementChange) noteFormer(spec *appspec.Spec, former crdt.Claim, s *sl
 		}
 	}
 	s.former, s.formerName = former, c.nodeName(former.Node)
-	s.reason = c.world.ExplainDeparture(spec, former, s.formerName)
+	s.reason = explain.Departure(c.world, spec, former, s.formerName)
 	if s.reason == "" && former.Node == c.returned {
 		s.reason = s.formerName + " was down"
 	}

@@ -15,7 +15,7 @@ import (
 	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/nodelabel"
 	"github.com/formthefog/formation/crdt/place"
-	"github.com/formthefog/formation/crdt/place/plan"
+	"github.com/formthefog/formation/crdt/place/plan/world"
 	"github.com/formthefog/formation/crdt/reach"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/internal/fence"
@@ -280,7 +280,7 @@ func (c *Recorder) recordRevokedTickets(last, now map[stmt.Key]bool) {
 }
 
 // recordQuotaOverruns records owners that exceed their quotas by more than before, or no longer do.
-func (c *Recorder) recordQuotaOverruns(last, now map[stmt.Key]plan.Overrun) {
+func (c *Recorder) recordQuotaOverruns(last, now map[stmt.Key]world.Overrun) {
 	for _, k := range slices.SortedFunc(maps.Keys(now), stmt.Key.Compare) {
 		if o := now[k]; o.Over > last[k].Over {
 			c.Record(history.PastEvent{Kind: kindOverQuota, OperatorOnly: true, Text: fmt.Sprintf("learned that %d of %s of owner %s may not run: %s", o.Over, phrase.Count(o.All, "replica"), k.Short(), o.Why)})
@@ -293,9 +293,9 @@ func (c *Recorder) recordQuotaOverruns(last, now map[stmt.Key]plan.Overrun) {
 	}
 }
 
-func quotaOverruns(v *crdt.View, self stmt.Key) map[stmt.Key]plan.Overrun {
-	out := map[stmt.Key]plan.Overrun{}
-	for _, o := range plan.WorldOf(v, self, nil).Overruns() {
+func quotaOverruns(v *crdt.View, self stmt.Key) map[stmt.Key]world.Overrun {
+	out := map[stmt.Key]world.Overrun{}
+	for _, o := range world.Of(v, self, nil).Overruns() {
 		out[o.Owner] = o
 	}
 	return out

@@ -9,7 +9,7 @@ import (
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/nodelabel"
-	"github.com/formthefog/formation/crdt/place/plan"
+	"github.com/formthefog/formation/crdt/place/plan/world"
 	"github.com/formthefog/formation/crdt/stmt"
 )
 
@@ -143,7 +143,7 @@ func TestChangesOfOtherNodesAreRecorded(t *testing.T) {
 
 func TestTicketsAndQuotasAreRecorded(t *testing.T) {
 	owner := stmt.Key{2}
-	over := map[stmt.Key]plan.Overrun{owner: {Owner: owner, Over: 1, All: 3, Why: "over its owner's quota: 2 replicas allowed"}}
+	over := map[stmt.Key]world.Overrun{owner: {Owner: owner, Over: 1, All: 3, Why: "over its owner's quota: 2 replicas allowed"}}
 	c, recorded := newTestRecorder(t, t.TempDir())
 	looks := []observation{{}, {revokedInvites: map[stmt.Key]bool{owner: true}}, {revokedInvites: map[stmt.Key]bool{owner: true}, overQuota: over}, {revokedInvites: map[stmt.Key]bool{owner: true}}}
 	for i := range looks[1:] {

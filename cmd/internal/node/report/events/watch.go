@@ -20,6 +20,7 @@ import (
 	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/nodelabel"
 	"github.com/formthefog/formation/crdt/place/plan"
+	"github.com/formthefog/formation/crdt/place/plan/world"
 	"github.com/formthefog/formation/crdt/statesync"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/internal/boottime"
@@ -41,7 +42,7 @@ type observation struct {
 	twins                                    map[stmt.Key]string        // the address of each node's twin
 	owners                                   map[stmt.Key]string        // each owner's quota, as text
 	revokedInvites                           map[stmt.Key]bool          // revoked invites
-	overQuota                                map[stmt.Key]plan.Overrun  // owners that exceed their quotas
+	overQuota                                map[stmt.Key]world.Overrun // owners that exceed their quotas
 	specs                                    specView                   // nil disables events about specs and node records
 	state                                    *crdt.View                 // nil disables events about placement
 	view                                     claimView                  // nil disables events about replicas on other nodes
@@ -64,7 +65,7 @@ type observer struct {
 	self stmt.Key
 
 	owners                      map[stmt.Key]string
-	overQuota                   map[stmt.Key]plan.Overrun
+	overQuota                   map[stmt.Key]world.Overrun
 	ownersVersion, quotaVersion uint64        // of the views that those are from
 	quotaAt                     time.Duration // as time since boot
 	revokedInvites              map[stmt.Key]bool

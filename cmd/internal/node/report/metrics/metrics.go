@@ -13,7 +13,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/node/replicas/reconcile"
 	"github.com/formthefog/formation/cmd/internal/protocol/api"
 	"github.com/formthefog/formation/crdt"
-	"github.com/formthefog/formation/crdt/place/plan"
+	"github.com/formthefog/formation/crdt/place/plan/world"
 	"github.com/formthefog/formation/crdt/statesync"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/fogvm/vmhost"
@@ -36,7 +36,7 @@ type Config struct {
 	}
 	Usage prometheus.Collector // what owners use; only for the operator
 
-	World          func(*crdt.View) plan.World
+	World          func(*crdt.View) world.World
 	PublicURLs     func(v *crdt.View, id string) []api.PublicURL
 	Capacity       func() api.Capacity
 	VMs            func() []vmspec.Status

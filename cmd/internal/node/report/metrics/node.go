@@ -8,6 +8,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/protocol/api"
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/appspec"
+	"github.com/formthefog/formation/crdt/place/plan/explain"
 	"github.com/formthefog/formation/crdt/statesync"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/internal/lists"
@@ -62,7 +63,7 @@ func newNodeCollector(cfg Config) *collector {
 		gauge("disk_offered_bytes", float64(c.Disk))
 		gauge("disk_free_bytes", float64(c.FreeDisk))
 
-		s := cfg.World(v).CountReplicas()
+		s := explain.CountReplicas(cfg.World(v))
 		gauge("replicas_wanted", float64(s.Wanted))
 		gauge("replicas_ready", float64(s.Ready))
 		gauge("replicas_over_quota", float64(s.OverQuota))

@@ -11,7 +11,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/protocol/rootkey"
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/nodelabel"
-	"github.com/formthefog/formation/crdt/place/plan"
+	"github.com/formthefog/formation/crdt/place/plan/world"
 	"github.com/formthefog/formation/crdt/statesync"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/internal/boottime"
@@ -71,7 +71,7 @@ func (s *Own) AgeDeadNodes(ctx context.Context, listDead func() map[stmt.Key]tim
 	last := boottime.Now()
 	for range wakeup.Every(ctx, ageInterval) {
 		now := boottime.Now()
-		dead := ageingNodes(plan.WorldOf(s.cfg.State.View(), s.cfg.Identity.NodeKey(), listDead()))
+		dead := ageingNodes(world.Of(s.cfg.State.View(), s.cfg.Identity.NodeKey(), listDead()))
 		if err := s.cfg.State.Age(dead, min(now-last, 2*ageInterval)); err != nil {
 			s.cfg.Logger.Warn("cannot save how long nodes have been dead; a restart would lose that time", "err", err)
 		}
@@ -80,7 +80,7 @@ func (s *Own) AgeDeadNodes(ctx context.Context, listDead func() map[stmt.Key]tim
 }
 
 // ageingNodes returns the dead nodes for whose data no replica waits.
-func ageingNodes(w plan.World) []stmt.Key {
+func ageingNodes(w world.World) []stmt.Key {
 	if len(w.Dead) == 0 {
 		return nil
 	}

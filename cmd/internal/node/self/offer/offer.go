@@ -19,7 +19,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/protocol/config"
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/place"
-	"github.com/formthefog/formation/crdt/place/plan"
+	"github.com/formthefog/formation/crdt/place/plan/world"
 	"github.com/formthefog/formation/fogvm/vmhost"
 	"github.com/formthefog/formation/internal/wakeup"
 )
@@ -66,7 +66,7 @@ func Measure(c config.Config) (crdt.Resources, error) {
 func spareMemory(total uint64, cpus int) uint64 {
 	const leastKept, smallVM = 256 << 20, 256 << 20
 	rest := total - min(total, max(total/16, leastKept))
-	return rest - vmhost.VMCost*min(uint64(cpus)*plan.CPUOvercommit, rest/(smallVM+vmhost.VMCost))
+	return rest - vmhost.VMCost*min(uint64(cpus)*world.CPUOvercommit, rest/(smallVM+vmhost.VMCost))
 }
 
 // offeredDisk returns the disk offer of a node that has room bytes for the disks of VMs.

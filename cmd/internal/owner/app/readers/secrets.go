@@ -10,7 +10,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/protocol/appinfo"
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/appspec"
-	"github.com/formthefog/formation/crdt/place/plan"
+	"github.com/formthefog/formation/crdt/place/plan/world"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/internal/codes"
 )
@@ -81,7 +81,7 @@ func (f nodeFacts) findKeepers() SecretKeepers {
 // those have fetched the secrets before.
 func (f nodeFacts) listStandbys() []stmt.Key {
 	spec := f.hosts.Spec
-	now := plan.World{
+	now := world.World{
 		Claims: map[string][]crdt.Claim{spec.ID: f.signed.Claims(spec.ID)}, Copies: map[string][]crdt.Claim{spec.ID: f.signed.Copies(spec.ID)},
 		Dead: map[stmt.Key]time.Duration{},
 	}

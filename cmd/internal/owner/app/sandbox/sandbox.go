@@ -22,7 +22,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/protocol/text/progress"
 	"github.com/formthefog/formation/cmd/internal/protocol/text/usererr"
 	"github.com/formthefog/formation/crdt/appspec"
-	"github.com/formthefog/formation/crdt/place/plan"
+	"github.com/formthefog/formation/crdt/place/plan/world"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/fogvm/guestwire/sandboxwire"
 	"github.com/formthefog/formation/internal/fence"
@@ -138,7 +138,7 @@ func openSandbox(c *client.Client, spec appspec.Spec, i api.Instance) (Sandbox, 
 	if err == nil {
 		plain, err = aead.Open(nil, nil, plain, []byte(spec.Name))
 	}
-	if err != nil || !plan.IsSandbox(spec.Labels, spec.Env) || json.Unmarshal(plain, &s.Record) != nil {
+	if err != nil || !world.IsSandbox(spec.Labels, spec.Env) || json.Unmarshal(plain, &s.Record) != nil {
 		return Sandbox{}, ErrNotFound
 	}
 	return s, nil
@@ -146,7 +146,7 @@ func openSandbox(c *client.Client, spec appspec.Spec, i api.Instance) (Sandbox, 
 
 // verifySandbox decides by the signed spec, and not by what a node says of it.
 func verifySandbox(ctx context.Context, c *client.Client, i api.Instance) (Sandbox, error) {
-	if !c.IsOwn(i.Owner) || !plan.IsSandbox(i.Spec.Labels, i.Spec.Env) {
+	if !c.IsOwn(i.Owner) || !world.IsSandbox(i.Spec.Labels, i.Spec.Env) {
 		return Sandbox{}, ErrNotFound
 	}
 	if known := c.KnownSpec(i.ID); known.ID == "" || known.Generation < i.Generation {

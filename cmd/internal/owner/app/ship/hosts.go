@@ -19,7 +19,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/protocol/text/progress"
 	"github.com/formthefog/formation/cmd/internal/protocol/text/usererr"
 	"github.com/formthefog/formation/crdt/appspec"
-	"github.com/formthefog/formation/crdt/place/plan"
+	"github.com/formthefog/formation/crdt/place/plan/world"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/internal/lists"
 	"github.com/formthefog/formation/store"
@@ -82,7 +82,7 @@ func PlanHostChange(ctx context.Context, c *client.Client, before, s appspec.Spe
 		name := c.NodeName(ctx, k)
 		runs := slices.ContainsFunc(now.Replicas, func(r api.Replica) bool { return r.Node == k })
 		hasWritten := slices.ContainsFunc(now.Replicas, func(r api.Replica) bool { return r.Node == k && appinfo.HasWrittenData(r) })
-		hasData := runs && (plan.KeepsData(s.Labels, s.Env) || withCopies || hasWritten)
+		hasData := runs && (world.KeepsData(s.Labels, s.Env) || withCopies || hasWritten)
 		switch {
 		case leaveNow && !l.Allows(n):
 			if hasData {

@@ -11,7 +11,7 @@ import (
 	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/nodelabel"
 	"github.com/formthefog/formation/crdt/place"
-	"github.com/formthefog/formation/crdt/place/plan"
+	"github.com/formthefog/formation/crdt/place/plan/world"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/internal/lists"
 )
@@ -94,7 +94,7 @@ func couldHost(s appspec.Spec, n api.Node) bool {
 
 // hasOnlyData reports whether a replica is tied to a node by its data, and no live node has taken that replica over.
 func hasOnlyData(i api.Instance, node stmt.Key) bool {
-	if !plan.KeepsData(i.Spec.Labels, i.Spec.Env) && !i.HasCopies() {
+	if !world.KeepsData(i.Spec.Labels, i.Spec.Env) && !i.HasCopies() {
 		return false
 	}
 	return slices.ContainsFunc(i.Replicas, func(r api.Replica) bool {

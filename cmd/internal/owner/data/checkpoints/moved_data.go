@@ -14,6 +14,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/protocol/text/phrase"
 	"github.com/formthefog/formation/cmd/internal/protocol/text/usererr"
 	"github.com/formthefog/formation/crdt/place/plan"
+	"github.com/formthefog/formation/crdt/place/plan/explain"
 	"github.com/formthefog/formation/internal/codes"
 )
 
@@ -23,7 +24,7 @@ import (
 // RefuseDuringMove fails if a slot is on its way to another node. A negative slot means any.
 func RefuseDuringMove(i api.Instance, slot int) error {
 	for _, r := range i.Replicas {
-		isOrdered := slices.ContainsFunc(i.Moves, func(m api.Move) bool { return m.Slot == r.Slot && m.State == plan.MovePending })
+		isOrdered := slices.ContainsFunc(i.Moves, func(m api.Move) bool { return m.Slot == r.Slot && m.State == explain.MovePending })
 		if (slot < 0 || r.Slot == slot) && r.Live != "dead" && (isOrdered || r.Code == codes.Moving) {
 			return usererr.Errorf(api.ExitFailed, "%s/%d is moving to another node; nothing was changed", i.Name, r.Slot).
 				Hint("run the command again when the move has ended; to follow it: {form status %s}", i.Name)

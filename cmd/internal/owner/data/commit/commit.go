@@ -29,7 +29,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/protocol/text/progress"
 	"github.com/formthefog/formation/cmd/internal/protocol/text/usererr"
 	"github.com/formthefog/formation/crdt/appspec"
-	"github.com/formthefog/formation/crdt/place/plan"
+	"github.com/formthefog/formation/crdt/place/plan/world"
 	"github.com/formthefog/formation/fogvm/build"
 	"github.com/formthefog/formation/fogvm/guestwire"
 	"github.com/formthefog/formation/store"
@@ -367,7 +367,7 @@ func checkCommit(ctx context.Context, c *client.Client, r Request) error {
 		return err
 	}
 	spec, err := c.VerifiedSpec(ctx, r.Instance.ID)
-	if plan.IsSandbox(spec.Labels, spec.Env) {
+	if world.IsSandbox(spec.Labels, spec.Env) {
 		return usererr.Errorf(api.ExitUsage, "%s is a sandbox, and a commit would replace the disk that its program uses; nothing was committed", spec.Name).
 			Hint("to make a template of it: {form clone %s template}, then {form commit template}", spec.Name)
 	} else if err != nil || !spec.IsConfidential() {

@@ -24,7 +24,8 @@ import (
 	"github.com/formthefog/formation/cmd/internal/protocol/text/progress"
 	"github.com/formthefog/formation/cmd/internal/protocol/text/usererr"
 	"github.com/formthefog/formation/crdt/appspec"
-	"github.com/formthefog/formation/crdt/place/plan"
+	"github.com/formthefog/formation/crdt/place/plan/explain"
+	"github.com/formthefog/formation/crdt/place/plan/world"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/internal/codes"
 )
@@ -64,7 +65,7 @@ func Run(ctx context.Context, c *client.Client, r Request) (done Result, err err
 	if err != nil {
 		return done, err
 	}
-	if to == from && !slices.ContainsFunc(i.Moves, func(m api.Move) bool { return m.Slot == slot && m.State == plan.MovePending }) {
+	if to == from && !slices.ContainsFunc(i.Moves, func(m api.Move) bool { return m.Slot == slot && m.State == explain.MovePending }) {
 		return Result{Slot: slot, From: from, To: to}, nil
 	}
 	describeMove(ctx, c, i, slot, from)
@@ -119,7 +120,7 @@ func checkMove(ctx context.Context, c *client.Client, i api.Instance, slot int, 
 	hasData := func(r api.Replica) bool {
 		return r.Slot == slot && !spec.HasCopies() && guests.AskWritten(ctx, c, i, r) == codes.WrittenData
 	}
-	if why := plan.MoveRefusal(&spec, slices.ContainsFunc(i.Replicas, hasData)); why != "" {
+	if why := world.MoveRefusal(&spec, slices.ContainsFunc(i.Replicas, hasData)); why != "" {
 		return from, to, usererr.Errorf(api.ExitFailed, "%s cannot move, because %s; nothing was changed", i.Name, why).Hint("first give it copies: {form update %s --replicate sync}", i.Name)
 	}
 	r, err := c.VolumeReplica(ctx, i, slot)
@@ -172,11 +173,11 @@ func awaitMove(ctx context.Context, c *client.Client, i api.Instance, slot int, 
 			return false, nil
 		case at < 0 || slot >= i.Desired.Replicas:
 			return false, usererr.Errorf(api.ExitFailed, "another command has moved or removed %s/%d in the meantime", i.Name, slot).Hint("{form inspect %s}", i.Name)
-		case i.Moves[at].State == plan.MoveFailed:
+		case i.Moves[at].State == explain.MoveFailed:
 			e := usererr.Errorf(api.ExitFailed, "%s/%d did not move: %s", i.Name, slot, i.Moves[at].Failure)
 			e.Hints = packs.FetchHints(i)
 			return false, e.Hint("it stays on its node; to check it: {form status %s}", i.Name)
-		case i.Moves[at].State == plan.MovePending:
+		case i.Moves[at].State == explain.MovePending:
 			return false, await.ResyncSecrets(ctx, c, i)
 		}
 		restarted = i.Moves[at].Restarted

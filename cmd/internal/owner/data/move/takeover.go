@@ -18,7 +18,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/protocol/text/usererr"
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/appspec"
-	"github.com/formthefog/formation/crdt/place/plan"
+	"github.com/formthefog/formation/crdt/place/plan/world"
 	"github.com/formthefog/formation/crdt/stmt"
 )
 
@@ -160,7 +160,7 @@ func describeTakeoverLoss(i api.Instance, p api.Protection, holder string) (loss
 		return fmt.Sprintf("all writes %s, and those of the seconds before, because its copies are not synchronous", since), false
 	case p.NeedsAcceptLoss:
 		return fmt.Sprintf("the writes %s, and the last ones before, because a standby that does not answer may have confirmed them", since), false
-	case p.Loss == plan.LossNothing:
+	case p.Loss == world.LossNothing:
 		return "only writes that were not confirmed", true
 	}
 	return fmt.Sprintf("the writes %s, if %s was only cut off and has gone on without this copy", since, holder), true

@@ -15,7 +15,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/protocol/text/usererr"
 	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/nodelabel"
-	"github.com/formthefog/formation/crdt/place/plan"
+	"github.com/formthefog/formation/crdt/place/plan/world"
 	"github.com/formthefog/formation/internal/codes"
 )
 
@@ -78,7 +78,7 @@ func (j *restoreJob) replaceLostHost(ctx context.Context) error {
 					order = appspec.Restore{ID: lostRestore, Command: j.entry.Command}
 				}
 				edit.SetOrder(&s.Restores, n, order)
-				edit.SetOrder(&s.Takeovers, n, appspec.Takeover{Node: s.Owner, Era: max(s.Takeovers[n].Era, 1), Restore: order.ID, Floor: s.Generation * plan.FloorStride})
+				edit.SetOrder(&s.Takeovers, n, appspec.Takeover{Node: s.Owner, Era: max(s.Takeovers[n].Era, 1), Restore: order.ID, Floor: s.Generation * world.FloorStride})
 			}
 		}
 		s.Labels = client.Edits{Set: map[string]string{nodelabel.Restores: nodelabel.RestoresRun}}.ApplyTo(s.Labels)

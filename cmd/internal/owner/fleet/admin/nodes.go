@@ -15,7 +15,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/protocol/text/progress"
 	"github.com/formthefog/formation/cmd/internal/protocol/text/usererr"
 	"github.com/formthefog/formation/crdt"
-	"github.com/formthefog/formation/crdt/place/plan"
+	"github.com/formthefog/formation/crdt/place/plan/world"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/internal/codes"
 	"github.com/formthefog/formation/internal/lists"
@@ -83,9 +83,9 @@ func warnLostData(ctx context.Context, c *client.Client, node stmt.Key) (emptied
 			"hint: {form restore} gives them the data of a backup; if you run it before this command, they never serve without data", strings.Join(emptied, ", "), name)
 	}
 	for _, l := range left {
-		if l.copied && l.replica.Loss == plan.LossEverything {
+		if l.copied && l.replica.Loss == world.LossEverything {
 			progress.Warn(ctx, client.KindDisk, "no node that answers has a usable copy of %s/%d, whose data is on %s\nhint: {form status %[1]s}", l.instance, l.replica.Slot, name)
-		} else if l.copied && l.replica.Loss != plan.LossNothing {
+		} else if l.copied && l.replica.Loss != world.LossNothing {
 			progress.Warn(ctx, client.KindDisk, "the copies of %s/%d may lack the latest writes on %s\nhint: {form status %[1]s}", l.instance, l.replica.Slot, name)
 		}
 	}

@@ -16,7 +16,7 @@ import (
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/place"
-	"github.com/formthefog/formation/crdt/place/plan"
+	"github.com/formthefog/formation/crdt/place/plan/world"
 	"github.com/formthefog/formation/crdt/stmt"
 )
 
@@ -156,7 +156,7 @@ func (p *WithdrawalPlan) addInstance(i api.Instance, caller stmt.Key) {
 	}
 	copies, _ := i.ProtectionOf(i.Replicas[at].Slot)
 	hasStandby := slices.ContainsFunc(copies.Copies, func(c api.Copy) bool { return c.Node != p.Node })
-	if (i.HasCopies() || appinfo.HasVolumes(i) || plan.IsSandbox(i.Spec.Labels, i.Spec.Env)) && !hasStandby {
+	if (i.HasCopies() || appinfo.HasVolumes(i) || world.IsSandbox(i.Spec.Labels, i.Spec.Env)) && !hasStandby {
 		p.Waits = append(p.Waits, name)
 	} else {
 		p.Leaves = append(p.Leaves, name)
@@ -201,7 +201,7 @@ func findStranded(ctx context.Context, c *client.Client, by, node stmt.Key) (had
 		if !needsVouch || !slices.ContainsFunc(i.Replicas, func(r api.Replica) bool { return r.Node == node }) {
 			continue
 		}
-		hasData := i.HasCopies() || plan.KeepsData(i.Spec.Labels, i.Spec.Env) || slices.ContainsFunc(i.Replicas, appinfo.HasWrittenData)
+		hasData := i.HasCopies() || world.KeepsData(i.Spec.Labels, i.Spec.Env) || slices.ContainsFunc(i.Replicas, appinfo.HasWrittenData)
 		if id, err := appspec.ParseDocID(i.ID); err == nil && hasData {
 			had = append(had, id)
 		}

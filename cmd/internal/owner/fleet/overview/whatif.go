@@ -7,7 +7,8 @@ import (
 	"github.com/formthefog/formation/cmd/internal/owner/conn/client"
 	"github.com/formthefog/formation/cmd/internal/protocol/api"
 	"github.com/formthefog/formation/cmd/internal/protocol/attention"
-	"github.com/formthefog/formation/crdt/place/plan"
+	"github.com/formthefog/formation/crdt/place/plan/explain"
+	"github.com/formthefog/formation/crdt/place/plan/world"
 	"github.com/formthefog/formation/crdt/stmt"
 )
 
@@ -51,13 +52,13 @@ type ReplicaFate struct {
 	Fate
 	Slot int `json:"slot"`
 	// Verdict is restarts, waits, needs-owner (only the owner's takeover helps) or stopped (it does not run anyway).
-	Verdict plan.Verdict `json:"verdict"`
-	To      stmt.Key     `json:"to,omitzero"` // where it would restart; with needs-owner, after the takeover
-	ToName  string       `json:"to_name,omitempty"`
+	Verdict explain.Verdict `json:"verdict"`
+	To      stmt.Key        `json:"to,omitzero"` // where it would restart; with needs-owner, after the takeover
+	ToName  string          `json:"to_name,omitempty"`
 	// WithData is true if To has a copy of the data. Otherwise the replica would start there with an empty disk.
 	WithData bool `json:"with_data"`
 	// Loss is what its disks would lose if the node never returned.
-	Loss plan.Loss `json:"loss"`
+	Loss world.Loss `json:"loss"`
 	// LacksSecrets is true if no other node has all its secrets, so that it starts nowhere until its owner sends them.
 	LacksSecrets bool `json:"lacks_secrets"`
 }
@@ -137,7 +138,7 @@ func predictDeath(ctx context.Context, c *client.Client, node string, listsAll b
 
 // describeForecast words the parts of a forecast that concern the instances in list, and sums the others up. caller
 // is nil without a key.
-func describeForecast(f plan.Forecast, dyingNode api.Node, nodes []api.Node, list []api.Instance, caller *stmt.Key) Outcome {
+func describeForecast(f explain.Forecast, dyingNode api.Node, nodes []api.Node, list []api.Instance, caller *stmt.Key) Outcome {
 	n, dying := narrator{names: attention.NameNodes(nodes), commands: newCommands(list, caller == nil)}, dyingNode.Key
 	n.commands.caller = caller
 	n.dying, n.isDead = n.names.Show(dying), dyingNode.Live == "dead"

@@ -5,13 +5,14 @@ import (
 	"testing"
 
 	"github.com/formthefog/formation/cmd/internal/protocol/api"
-	"github.com/formthefog/formation/crdt/place/plan"
+	"github.com/formthefog/formation/crdt/place/plan/explain"
+	"github.com/formthefog/formation/crdt/place/plan/world"
 	"github.com/formthefog/formation/crdt/stmt"
 )
 
 func TestADeadHolderIsNoCopy(t *testing.T) {
 	nodes := threeNodes()
-	f := plan.Forecast{Copies: []plan.CopyForecast{{Instance: someID, Holder: nodes[0].Key, Wanted: 2, HolderAbsent: true, IsLast: true}}}
+	f := explain.Forecast{Copies: []explain.CopyForecast{{Instance: someID, Holder: nodes[0].Key, Wanted: 2, HolderAbsent: true, IsLast: true}}}
 	o := describeForecast(f, nodes[1], nodes, []api.Instance{healthyApp()}, nil)
 	if c := o.Copies[0]; c.Severity != Critical || c.Left != 0 || o.Summary != "if n2 died, 1 replica would lose the last reachable copy" {
 		t.Errorf("the outcome is %+v", o)
@@ -20,7 +21,7 @@ func TestADeadHolderIsNoCopy(t *testing.T) {
 
 func TestAForecastTellsWhatOtherOwnersWouldLose(t *testing.T) {
 	nodes, caller := threeNodes(), &stmt.Key{9}
-	f := plan.Forecast{Replicas: []plan.ReplicaForecast{{Instance: someID, Verdict: plan.Waits, Obstacle: plan.OnlyCopy, Loss: plan.LossEverything}}}
+	f := explain.Forecast{Replicas: []explain.ReplicaForecast{{Instance: someID, Verdict: explain.Waits, Obstacle: explain.OnlyCopy, Loss: world.LossEverything}}}
 	o := describeForecast(f, nodes[0], nodes, nil, caller)
 	if len(o.Network) != 1 || o.Network[0].Severity != Critical || !strings.Contains(o.Network[0].Text, "lose all data") ||
 		o.Network[0].Remedies[0].Command != "form node status n1 --what-if --all" || !strings.HasSuffix(o.Summary, "apps of other owners would be affected") {
@@ -35,7 +36,7 @@ func TestAForecastTellsWhatOtherOwnersWouldLose(t *testing.T) {
 
 func TestTheRemediesOfAForecastFitTheNodesState(t *testing.T) {
 	nodes := threeNodes()
-	f := plan.Forecast{Replicas: []plan.ReplicaForecast{{Instance: someID, Verdict: plan.Waits, Obstacle: plan.OnlyCopy}}}
+	f := explain.Forecast{Replicas: []explain.ReplicaForecast{{Instance: someID, Verdict: explain.Waits, Obstacle: explain.OnlyCopy}}}
 	for live, want := range map[string]string{"alive": "if that happens, start n1 again", "dead": "start n1 again"} {
 		nodes[0].Live = live
 		got := describeForecast(f, nodes[0], nodes, []api.Instance{healthyApp()}, nil).Replicas[0].Remedies

@@ -15,6 +15,8 @@ import (
 	"github.com/formthefog/formation/cmd/internal/protocol/text/phrase"
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/place/plan"
+	"github.com/formthefog/formation/crdt/place/plan/explain"
+	"github.com/formthefog/formation/crdt/place/plan/world"
 	"github.com/formthefog/formation/internal/lists"
 )
 
@@ -62,7 +64,7 @@ func (o Outcome) Fates() (all []Fate) {
 	return all
 }
 
-func (n narrator) describeRootKey(forecast plan.Forecast) []NetworkFate {
+func (n narrator) describeRootKey(forecast explain.Forecast) []NetworkFate {
 	f := NetworkFate{Severity: Notice, Name: n.dying, Remedies: []Remedy{}, Kind: KindRootKey}
 	switch others := forecast.RootKeyNodes; {
 	case forecast.HasRootKey && len(others) > 0:
@@ -76,29 +78,29 @@ func (n narrator) describeRootKey(forecast plan.Forecast) []NetworkFate {
 	return []NetworkFate{f}
 }
 
-func (n narrator) describeReplica(i api.Instance, r plan.ReplicaForecast) ReplicaFate {
+func (n narrator) describeReplica(i api.Instance, r explain.ReplicaForecast) ReplicaFate {
 	f := ReplicaFate{Fate: newFate(i), Slot: r.Slot, Verdict: r.Verdict, To: r.To, WithData: r.WithData, Loss: r.Loss, LacksSecrets: r.LacksSecrets}
 	if !r.To.IsZero() {
 		f.ToName = n.names.Show(r.To)
 	}
-	name, loss := attention.ReplicaName(i, r.Slot), plan.ReplicaCopies{Loss: r.Loss, LossSince: r.LossSince, UnsyncedSeconds: r.UnsyncedSeconds}.DescribeLoss()
+	name, loss := attention.ReplicaName(i, r.Slot), world.ReplicaCopies{Loss: r.Loss, LossSince: r.LossSince, UnsyncedSeconds: r.UnsyncedSeconds}.DescribeLoss()
 	restart := advice.Plain("start " + n.dying + " again")
 	protect := []Remedy{}
 	if !n.isDead {
 		restart, protect = advice.Textf("if that happens, %s", restart), n.commands.remedies(i, protectData)
 	}
 	switch {
-	case r.Verdict == plan.Restarts && r.WithData:
+	case r.Verdict == explain.Restarts && r.WithData:
 		f.Text = fmt.Sprintf("%s would restart on %s with its data, and lose %s", name, f.ToName, loss)
-		if r.Loss != plan.LossNothing {
+		if r.Loss != world.LossNothing {
 			f.Severity = Warning
 		}
-	case r.Verdict == plan.Restarts:
+	case r.Verdict == explain.Restarts:
 		f.Text = fmt.Sprintf("%s would restart on %s with an empty disk", name, f.ToName)
-	case r.Verdict == plan.NeedsOwner:
+	case r.Verdict == explain.NeedsOwner:
 		f.Severity, f.Text = Critical, fmt.Sprintf("%s would wait for its owner's order; %s could then take it over with its data, and lose %s", name, f.ToName, loss)
 		f.Remedies = n.commands.one(i, func(i api.Instance) advice.Text { return status.TakeoverRemedy(i, r.Slot, r.NeedsAcceptLoss) })
-	case r.Verdict == plan.StaysOff:
+	case r.Verdict == explain.StaysOff:
 		f.Text = fmt.Sprintf("%s is stopped, and would lose %s if %s never returned", name, loss, n.dying)
 		if appinfo.LacksCopies(i) {
 			f.Severity, f.Remedies = Warning, protect
@@ -106,33 +108,33 @@ func (n narrator) describeReplica(i api.Instance, r plan.ReplicaForecast) Replic
 				f.Remedies = remediesOf(restart)
 			}
 		}
-	case r.Obstacle == plan.OnlyCopy:
+	case r.Obstacle == explain.OnlyCopy:
 		f.Severity, f.Text = Critical, fmt.Sprintf("%s would wait, and lose %s if %s never returned: %s", name, loss, n.dying, r.Why)
 		f.Remedies = append(remediesOf(restart), protect...)
 	default:
 		f.Severity, f.Text, f.Remedies = Critical, fmt.Sprintf("%s would wait: %s", name, r.Why), remediesOf(restart)
-		if r.Obstacle == plan.NoRoom {
+		if r.Obstacle == explain.NoRoom {
 			f.Remedies = append(f.Remedies, n.commands.one(i, func(i api.Instance) advice.Text {
 				return advice.Textf("or make room on a node that may run it; %s", status.RoomRemedy(i))
 			})...)
 		}
-		if ready, _ := appinfo.Readiness(i); r.Obstacle == plan.NoRoom && ready > 1 && !i.HasCopies() { // the others go on serving
+		if ready, _ := appinfo.Readiness(i); r.Obstacle == explain.NoRoom && ready > 1 && !i.HasCopies() { // the others go on serving
 			f.Severity = Warning
 		}
 	}
-	if r.LacksSecrets && r.Verdict != plan.StaysOff && r.Obstacle != plan.OnlyCopy {
-		if r.Obstacle != plan.NoSecrets {
+	if r.LacksSecrets && r.Verdict != explain.StaysOff && r.Obstacle != explain.OnlyCopy {
+		if r.Obstacle != explain.NoSecrets {
 			f.Text += "; no other node has its secrets"
 		}
 		f.Remedies = append(f.Remedies, n.commands.one(i, func(i api.Instance) advice.Text {
 			return advice.Textf("once another node has claimed it, send the secrets: {form secret sync %s}", i.Name)
 		})...)
 	}
-	if r.LacksPack && (r.Verdict == plan.Restarts || r.Obstacle == plan.NoSecrets) {
+	if r.LacksPack && (r.Verdict == explain.Restarts || r.Obstacle == explain.NoSecrets) {
 		f.Severity, f.Text = Critical, f.Text+"; no other node reports that it has the pack"
 		f.Remedies = append(f.Remedies, n.commands.one(i, func(i api.Instance) advice.Text { return packs.ResendRemedy(i.Name, i.Pack) })...)
 	}
-	if r.Verdict == plan.Restarts && i.Confidential {
+	if r.Verdict == explain.Restarts && i.Confidential {
 		f.Remedies = append(f.Remedies, n.commands.one(i, keyholder.KeyRemedy)...)
 	}
 	return f
@@ -147,7 +149,7 @@ func protectData(i api.Instance) []advice.Text {
 	return out
 }
 
-func (n narrator) describeCopy(i api.Instance, c plan.CopyForecast) CopyFate {
+func (n narrator) describeCopy(i api.Instance, c explain.CopyForecast) CopyFate {
 	if c.HolderAbsent {
 		return n.describeCopyWithoutHolder(i, c)
 	}
@@ -181,7 +183,7 @@ func (n narrator) describeCopy(i api.Instance, c plan.CopyForecast) CopyFate {
 	return f
 }
 
-func (n narrator) describeCopyWithoutHolder(i api.Instance, c plan.CopyForecast) CopyFate {
+func (n narrator) describeCopyWithoutHolder(i api.Instance, c explain.CopyForecast) CopyFate {
 	f := CopyFate{Fate: newFate(i), Slot: c.Slot, Left: c.InStep, Automatic: c.Automatic, isLast: c.IsLast}
 	name, holder := attention.ReplicaName(i, c.Slot), n.names.Show(c.Holder)
 	f.Severity, f.Remedies = Critical, remediesOf(advice.Plain(n.beforeDeath()+"start "+holder+" again"))
@@ -197,7 +199,7 @@ func (n narrator) describeCopyWithoutHolder(i api.Instance, c plan.CopyForecast)
 	return f
 }
 
-func (n narrator) describeVoters(i api.Instance, v plan.VoterForecast) VoterFate {
+func (n narrator) describeVoters(i api.Instance, v explain.VoterForecast) VoterFate {
 	f := VoterFate{Fate: newFate(i), Slot: v.Slot, Voters: v.Voters, Left: v.Left, Majority: v.Majority}
 	name, effect := i.Name, "none of its replicas could run"
 	if v.Slot >= 0 {
@@ -236,17 +238,17 @@ func summarize(o Outcome) string {
 			parts = append(parts, phrase.Count(n, noun)+" "+words)
 		}
 	}
-	verdicts := map[plan.Verdict]int{}
+	verdicts := map[explain.Verdict]int{}
 	for _, r := range o.Replicas {
 		verdicts[r.Verdict]++
 	}
 	lastCopies := lists.Count(o.Copies, func(c CopyFate) bool { return c.isLast })
 	majorities := lists.Count(o.Voters, func(v VoterFate) bool { return !v.Majority })
 	sites := lists.Count(o.Sites, func(s SiteFate) bool { return s.Left == 0 })
-	add(verdicts[plan.Restarts], "replica", "would restart on other nodes")
-	add(verdicts[plan.NeedsOwner], "replica", "would need a takeover by the owner")
-	add(verdicts[plan.Waits], "replica", "would wait")
-	add(verdicts[plan.StaysOff], "stopped replica", "would stay off")
+	add(verdicts[explain.Restarts], "replica", "would restart on other nodes")
+	add(verdicts[explain.NeedsOwner], "replica", "would need a takeover by the owner")
+	add(verdicts[explain.Waits], "replica", "would wait")
+	add(verdicts[explain.StaysOff], "stopped replica", "would stay off")
 	add(lastCopies, "replica", "would lose the last reachable copy")
 	add(len(o.Copies)-lastCopies, "replica", "would lose a copy")
 	add(majorities, "group", "of voters would lose the majority")
@@ -269,20 +271,20 @@ func summarize(o Outcome) string {
 // othersTally counts the parts of a forecast that concern the apps of other owners.
 type othersTally struct{ restart, wait, loseData, stayOff, loseCopy, loseLastCopy, loseMajority int }
 
-func (t *othersTally) addReplica(r plan.ReplicaForecast) {
+func (t *othersTally) addReplica(r explain.ReplicaForecast) {
 	switch {
-	case r.Obstacle == plan.OnlyCopy:
+	case r.Obstacle == explain.OnlyCopy:
 		t.loseData++
-	case r.Verdict == plan.Restarts:
+	case r.Verdict == explain.Restarts:
 		t.restart++
-	case r.Verdict == plan.StaysOff:
+	case r.Verdict == explain.StaysOff:
 		t.stayOff++
 	default:
 		t.wait++
 	}
 }
 
-func (t *othersTally) addCopy(c plan.CopyForecast) {
+func (t *othersTally) addCopy(c explain.CopyForecast) {
 	if c.IsLast {
 		t.loseLastCopy++
 	} else {

@@ -19,7 +19,7 @@ import (
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/nodelabel"
-	"github.com/formthefog/formation/crdt/place/plan"
+	"github.com/formthefog/formation/crdt/place/plan/world"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/internal/codes"
 )
@@ -226,7 +226,7 @@ func (w *weigher) addUncopied(s slotOf, r api.Replica, eligible []api.Node) {
 		w.lose(advice.Textf("start the node again: {form node add USER@HOST}"), "the data of %s exists only on this node", s)
 	case appinfo.HasWrittenData(r) && !i.HasCopies():
 		w.lose(copies, "the data of %s exists only on this node", s)
-	case plan.IsSandbox(i.Spec.Labels, i.Spec.Env) && (w.isDead || !i.HasCopies()):
+	case world.IsSandbox(i.Spec.Labels, i.Spec.Env) && (w.isDead || !i.HasCopies()):
 		w.lose(advice.Textf("wait for its end, or delete it: {form rm %s}", i.Name), "the files of the sandbox %s exist only on this node", i.Name)
 	case w.isDead:
 	case w.canMove(s, eligible):

@@ -30,7 +30,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/node/replicas/jobs/ledger"
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/appspec"
-	"github.com/formthefog/formation/crdt/place/plan"
+	"github.com/formthefog/formation/crdt/place/plan/world"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/crdt/variable"
 	"github.com/formthefog/formation/fogvm/guestwire"
@@ -176,7 +176,7 @@ func (r *Runner) findWorker(instance, job string) *worker {
 type Instance struct {
 	Spec   appspec.Spec
 	Jobs   map[string]appspec.Job // of the release that the leader's replica runs
-	Roles  plan.JobRoles
+	Roles  world.JobRoles
 	Claims []crdt.Claim // of live nodes
 	Slots  []int        // whose VMs run on this node
 
@@ -191,7 +191,7 @@ func HasJobs(s *appspec.Spec) bool {
 }
 
 // Describe returns an instance as a world has it. slots are those whose VMs run on this node.
-func Describe(w plan.World, s appspec.Spec, slots []int) Instance {
+func Describe(w world.World, s appspec.Spec, slots []int) Instance {
 	i := Instance{Spec: s, Jobs: limitJobs(s.Jobs), Roles: w.JobRoles(&s), Slots: slots}
 	for _, c := range w.Claims[s.ID] {
 		if _, dead := w.Dead[c.Node]; !dead {

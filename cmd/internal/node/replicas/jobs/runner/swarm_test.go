@@ -18,7 +18,7 @@ import (
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/nodelabel"
-	"github.com/formthefog/formation/crdt/place/plan"
+	"github.com/formthefog/formation/crdt/place/plan/world"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/fogvm/guestwire"
 	"github.com/formthefog/formation/fogvm/guestwire/jobtable"
@@ -121,7 +121,7 @@ func (s *swarm) describe(n *node) Instance {
 	if n.stale != nil {
 		claims = n.stale
 	}
-	w := plan.World{
+	w := world.World{
 		Claims: map[string][]crdt.Claim{s.spec.ID: slices.Clone(claims)}, Dead: map[stmt.Key]time.Duration{},
 		MayRun: func(*appspec.Spec, stmt.Key) bool { return true },
 	}

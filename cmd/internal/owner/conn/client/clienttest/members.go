@@ -10,7 +10,7 @@ import (
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/nodelabel"
 	"github.com/formthefog/formation/crdt/place"
-	"github.com/formthefog/formation/crdt/place/plan"
+	"github.com/formthefog/formation/crdt/place/plan/world"
 	"github.com/formthefog/formation/crdt/statesync"
 	"github.com/formthefog/formation/crdt/stmt"
 )
@@ -65,12 +65,12 @@ func (m Member) Publish(id string, c crdt.Claim) {
 }
 
 // World is the view, in which the nodes that a test has killed are dead.
-func (n *Node) World(v *crdt.View) plan.World {
+func (n *Node) World(v *crdt.View) world.World {
 	dead := map[stmt.Key]time.Duration{}
 	for key := range n.Dead.Range {
 		dead[key.(stmt.Key)] = time.Second
 	}
-	return plan.WorldOf(v, stmt.KeyOf(NodeKey), dead)
+	return world.Of(v, stmt.KeyOf(NodeKey), dead)
 }
 
 // FirstEpoch is the epoch of a replica's first holder.

@@ -12,7 +12,8 @@ import (
 	"github.com/formthefog/formation/cmd/internal/protocol/siteurls"
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/appspec"
-	"github.com/formthefog/formation/crdt/place/plan"
+	"github.com/formthefog/formation/crdt/place/plan/explain"
+	"github.com/formthefog/formation/crdt/place/plan/world"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/internal/codes"
 	"github.com/formthefog/formation/internal/wakeup"
@@ -32,10 +33,10 @@ type node struct {
 
 func newNode(self stmt.Key) *node {
 	n := &node{self: self, state: crdt.NewState(network, stmt.Key{}, crdt.NewModel()), dead: map[stmt.Key]time.Duration{}, changed: make(chan struct{})}
-	n.worlds.Build = func(v *crdt.View) plan.World {
+	n.worlds.Build = func(v *crdt.View) world.World {
 		n.mu.Lock()
 		defer n.mu.Unlock()
-		return plan.WorldOf(v, self, maps.Clone(n.dead))
+		return world.Of(v, self, maps.Clone(n.dead))
 	}
 	n.worlds.Verdicts = func() uint64 {
 		n.mu.Lock()
@@ -135,7 +136,7 @@ func (n *node) Equivocations() []crdt.Equivocation { return nil }
 
 func (n *node) Status(v *crdt.View, s appspec.Spec) (word, reason string, code codes.Code) {
 	n.statuses.Add(1)
-	return plan.StatusWithCode(n.worlds.Of(v), &s)
+	return explain.StatusWithCode(n.worlds.Of(v), &s)
 }
 
 func (n *node) Explain(*crdt.View, appspec.Spec) api.Explain {
