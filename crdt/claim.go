@@ -47,7 +47,8 @@ type Claim struct {
 	// Home has the slot's mesh addresses. It is zero if they are Address and Address6, which derive
 	// from Node.
 	Home Home
-	// Follows is true if the guest knows Home, and so follows its peers when they move.
+	// Follows is true if the guest knows Home, and so follows its peers when they move. A stored claim may lack it, and
+	// version bac285a6 starts no VM beside another while one of the owner's running guests lacks it.
 	Follows bool
 	// CopyOnly is true if the node runs no replica, and only publishes Copy. The register is then no
 	// claim: of its other fields, only Node, Instance, Owner, Slot, Epoch and Seq count.

@@ -14,8 +14,8 @@ import (
 
 // Limits on the secrets of one instance.
 const (
-	// AwaitsSecrets starts the reason of a claim whose node lacks the instance's secrets. Other
-	// versions match on this text.
+	// AwaitsSecrets starts the reason of a claim whose node lacks the instance's secrets. The claim omits
+	// the code that this text implies.
 	AwaitsSecrets = "waits for its secrets"
 	// MaxSecretValue is the largest value of a secret in bytes.
 	MaxSecretValue = 4 << 10
