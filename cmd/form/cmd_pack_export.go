@@ -61,7 +61,7 @@ func (a *app) runExport(ctx context.Context, s *store.Store, arg string, o expor
 	if o.packages {
 		opts = append(opts, store.WithPackages())
 		if root, err := s.Pack(ctx, id); err == nil && root.Source == nil { // Export reports the error
-			a.p.Warn("the pack records no packages: it has no Formfile, or an older form built it")
+			a.p.Warn("the pack records no packages: it has no Formfile, or was stored without that list")
 		}
 	}
 	answer := exportJSON{CID: id.String()}

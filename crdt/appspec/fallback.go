@@ -17,8 +17,8 @@ import (
 type Fallback struct {
 	// From is the first generation of the release on trial, and names that release in claims.
 	From uint64 `cbor:"from"`
-	// For is the ReleaseID of that release. A version that does not know fallbacks leaves this one
-	// in place when it changes the spec, and the ID then no longer matches.
+	// For is the ReleaseID of that release. A merge or a stored change may have left the fallback in place
+	// under another release, and the ID then does not match.
 	For uint64 `cbor:"for"`
 	// Seconds is how long a VM of the release may take to become ready.
 	Seconds uint64 `cbor:"seconds"`

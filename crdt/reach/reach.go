@@ -73,7 +73,6 @@ type Party struct {
 	// The other fields decide about the addresses of a replica's slot; see [crdt.Claim].
 	Home       stmt.Key   // zero: Node
 	Home4      netip.Addr // claimed like Address4
-	Follows    bool
 	Generation uint64
 	WasReady   bool // the replica was ready in this run, and is unhealthy now
 
@@ -109,7 +108,7 @@ func (p Party) SlotIdentity() []byte {
 // claim counts.
 func PartyOf(c crdt.Claim) Party {
 	return Party{Owner: c.Owner, Instance: c.Instance, Slot: c.Slot, Node: c.Node, Address4: parseAddr(c.Address), Ready: c.Ready,
-		Home: c.Home.Node, Home4: parseAddr(c.Home.Address), Follows: c.Follows, Generation: c.Generation,
+		Home: c.Home.Node, Home4: parseAddr(c.Home.Address), Generation: c.Generation,
 		WasReady: c.ReadyAt != 0 && c.Phase == crdt.ClaimUnhealthy, StartedBeside: c.Release.StartedBeside}
 }
 

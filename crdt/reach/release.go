@@ -58,7 +58,7 @@ func withNextVMs(s State, owner stmt.Key, all []Party) []Party {
 		}
 		for _, c := range countingClaims(s, spec) {
 			if key, ok := parseKey(c.Release.NextKey); ok && !slices.ContainsFunc(all, func(p Party) bool { return p.Key == key }) {
-				all = append(all, Party{Key: key, Owner: owner, Name: spec.Name, Instance: spec.ID, Slot: c.Slot, Node: c.Node, Follows: true, IsNext: true})
+				all = append(all, Party{Key: key, Owner: owner, Name: spec.Name, Instance: spec.ID, Slot: c.Slot, Node: c.Node, IsNext: true})
 			}
 		}
 	}

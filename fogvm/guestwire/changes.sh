@@ -13,7 +13,7 @@ for sums in ../untouched /run/formation/written; do
 		[ "$(sha256sum 2>/dev/null <".$path")" != "$sum  -" ] || set -- "$@" -o -path ".$path"
 	done <$sums
 done
-# An older agent does not record its files, so their edits cannot be told from its own.
+# An app may have emptied /run. Without the agent's list, edits of its files cannot be told from its own.
 [ -r /run/formation/written ] || set -- "$@" -o -path ./etc/resolv.conf -o -path ./etc/environment -o -path './etc/*/00-formation.*' -o -path './etc/sudoers.d/formation-*'
 # Leave out logs, package lists and caches, but keep the log folders.
 find . -mindepth 1 \( -path ./tmp -o -path ./run -o -path ./dev -o -path ./proc -o -path ./sys -o -path ./var/tmp -o -path ./var/lib/apt/lists \

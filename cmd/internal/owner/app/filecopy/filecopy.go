@@ -1,6 +1,6 @@
 // Package filecopy copies files and folders between this machine and a guest, by the rules of
 // docker cp. The guest's part is a script that needs only the tools of the base, so it works in every
-// image, and in the guests of released versions.
+// image.
 //
 // Both sides receive into a temporary folder, and move the files into place only when all have
 // arrived and none would replace a folder by a file, or the reverse. Whatever a guest sends, nothing

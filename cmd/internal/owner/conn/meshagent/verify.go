@@ -103,7 +103,7 @@ func Verify(id Identity, key wg.Key, space wg.Space, t NodeReport) (VerifiedPeer
 		}
 	}
 	for _, p := range r.Book.Peers(parties) {
-		if p.Address6.IsValid() { // a claim without Follows has no address once it has handed its slot over
+		if p.Address6.IsValid() {
 			r.Peers = append(r.Peers, withClaim(v, p))
 		}
 	}
