@@ -25,7 +25,6 @@ import (
 	"github.com/formthefog/formation/cmd/internal/protocol/api"
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/appspec"
-	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/fogvm/guestwire"
 	"github.com/formthefog/formation/fogvm/vmhost"
@@ -151,7 +150,7 @@ func (h *dataHome) reconcile() error {
 	var claims []crdt.Claim
 	for _, s := range h.instances() {
 		for slot := range s.Replicas {
-			vm := vmspec.VM{ID: appspec.VMID(s.ID, slot), Incarnation: appspec.Incarnation(&s, s.Pack), Restart: plan.RestartToken(&s), Pack: s.Pack,
+			vm := vmspec.VM{ID: appspec.VMID(s.ID, slot), Incarnation: appspec.Incarnation(&s, s.Pack), Restart: s.RestartToken(), Pack: s.Pack,
 				OwnerKey: s.Owner.String(), Run: true, Kernel: "k", Initrd: "i", Lowers: []string{"l"},
 				VCPU: 1, MemoryBytes: s.MemoryBytes, DiskBytes: vmspec.MinDisk, VolumeBytes: vmspec.MinDisk,
 				Restore: s.Restores[slot].ID, RestoreIsRequired: s.Restores[slot].Required}

@@ -55,3 +55,38 @@ func (s *Spec) ReleaseID() uint64 {
 	}
 	return binary.BigEndian.Uint64(h.Sum(nil)) & MaxCounter
 }
+
+// RestartToken changes when a replica must boot again with its disk. The folders of VMs store it, so add a new
+// setting at the end, and only if it is set.
+func (s *Spec) RestartToken() uint64 {
+	h := sha256.New()
+	fmt.Fprintf(h, "%d\x00%d\x00%d\x00", s.Restart, s.VCPU, s.MemoryBytes)
+	for _, k := range slices.Sorted(maps.Keys(s.Env)) {
+		fmt.Fprintf(h, "%q=%q\x00", k, s.Env[k])
+	}
+	fmt.Fprintf(h, "\x00%q\x00%q\x00%q", s.SSHKeys, s.Expose, s.Name)
+	if s.Partition == PartitionFence {
+		fmt.Fprint(h, "\x00fence")
+	}
+	if s.Fence.Isolated {
+		fmt.Fprint(h, "\x00isolated")
+	}
+	if len(s.HeldFor) > 0 {
+		fmt.Fprint(h, "\x00held")
+	}
+	if s.HasCopies() {
+		fmt.Fprint(h, "\x00copies")
+	}
+	if name, _ := s.DiskName(); name != "" { // otherwise a new pack or size means a new disk
+		fmt.Fprintf(h, "\x00%s\x00%d", s.Pack, s.DiskBytes)
+	}
+	return binary.BigEndian.Uint64(h.Sum(nil))
+}
+
+// SettingsToken is RestartToken without the pack and the size of the disk. Those may change
+// without a boot, if the new pack differs only in larger disks.
+func (s *Spec) SettingsToken() uint64 {
+	rest := *s
+	rest.Pack, rest.DiskBytes = "", 0
+	return rest.RestartToken()
+}

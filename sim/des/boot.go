@@ -203,7 +203,7 @@ func anyNode(int) bool { return true }
 func (n *node) addRunningReplica(spec appspec.Spec, slot int) crdt.Claim {
 	v := &vm{owner: spec.Owner, run: true, pauseDelay: n.drawPauseDelay(),
 		ID: appspec.VMID(spec.ID, slot), Slot: plan.Slot{Instance: spec.ID, Slot: slot}, Pack: spec.Pack, Run: true,
-		Incarnation: appspec.Incarnation(&spec, spec.Pack), Restart: plan.RestartToken(&spec),
+		Incarnation: appspec.Incarnation(&spec, spec.Pack), Restart: spec.RestartToken(),
 		Leased: spec.Partition == appspec.PartitionFence, Copied: spec.HasCopies()}
 	if v.Copied {
 		v.upAt = never // until its node has begun the first record

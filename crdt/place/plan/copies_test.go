@@ -356,7 +356,7 @@ func TestCopiesTurnOnAndOff(t *testing.T) {
 	c := plantest.NewCopySwarm(t, 3)
 	c.Spec.Replicate = ""
 	c.Expect(0, "n1: running")
-	plain := plan.RestartToken(&c.Spec)
+	plain := c.Spec.RestartToken()
 	c.Change(func(s *appspec.Spec) { s.Replicate = appspec.ReplicateSync })
 	c.Step(c.Key(1), c.Hosts[1])
 	if len(c.Hosts[1].Out.Copies) != 0 {
@@ -364,9 +364,9 @@ func TestCopiesTurnOnAndOff(t *testing.T) {
 	}
 	c.Expect(0, "n1: launching hold found")
 	c.Start(2, 3)
-	copied := plan.RestartToken(&c.Spec)
+	copied := c.Spec.RestartToken()
 	c.Change(func(s *appspec.Spec) { s.Replicate, s.Copies = appspec.ReplicateAsync, 5 })
-	if plan.RestartToken(&c.Spec) != copied || copied == plain {
+	if c.Spec.RestartToken() != copied || copied == plain {
 		t.Error("only turning copies on or off must restart a replica")
 	}
 	c.Kill(3)

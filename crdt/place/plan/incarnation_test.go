@@ -29,11 +29,11 @@ func TestStoredNamesAndTokensStay(t *testing.T) {
 	if got, want := appspec.Incarnation(&s, s.Pack), "iektxac454gonb35"; got != want {
 		t.Errorf("incarnation %q, was %q", got, want)
 	}
-	if got, want := plan.RestartToken(&s), uint64(3555384802388642722); got != want {
+	if got, want := s.RestartToken(), uint64(3555384802388642722); got != want {
 		t.Errorf("the restart token is %d, but stored VMs have %d", got, want)
 	}
 	s.Partition = appspec.PartitionFence
-	if got, want := plan.RestartToken(&s), uint64(16127570937677171844); got != want {
+	if got, want := s.RestartToken(), uint64(16127570937677171844); got != want {
 		t.Errorf("the restart token of a leased instance is %d, but stored VMs have %d", got, want)
 	}
 }
@@ -54,7 +54,7 @@ func TestOwnerNamesTheDisk(t *testing.T) {
 		if got := appspec.Incarnation(&s, s.Pack); got != present {
 			t.Errorf("%s: the disk name changed to %q from %q", what, got, present)
 		}
-		if same := plan.RestartToken(&s) == plan.RestartToken(&next); same != (what == "nothing") {
+		if same := s.RestartToken() == next.RestartToken(); same != (what == "nothing") {
 			t.Errorf("%s: restart token changed: %v, want the opposite", what, !same)
 		}
 	}
@@ -124,7 +124,7 @@ func TestVolumesThatOutgrewTheirReleaseHaveACode(t *testing.T) {
 func TestReleaseKeepsOldVMOnTheMesh(t *testing.T) {
 	w, s := plantest.World3()
 	s.Replicas = 1
-	was := plan.VMStatus{Incarnation: appspec.Incarnation(s, s.Pack), Restart: plan.RestartToken(s), Phase: plan.VMRunning, Ready: true, Booted: true,
+	was := plan.VMStatus{Incarnation: appspec.Incarnation(s, s.Pack), Restart: s.RestartToken(), Phase: plan.VMRunning, Ready: true, Booted: true,
 		StartedAt: 10, ReadyAt: 12, MeshKey: "old", SSHHostKey: "host-old"}
 	w.Claims["web"] = []crdt.Claim{plantest.ClaimOf(1, 0, crdt.ClaimRunning, true)}
 	s.Pack, s.Generation = "p2", s.Generation+1
@@ -132,7 +132,7 @@ func TestReleaseKeepsOldVMOnTheMesh(t *testing.T) {
 	stops, stopped, failed := was, was, was
 	stops.Phase, stops.Ready = plan.VMStopping, false
 	stopped.Phase, failed.Phase = plan.VMStopped, plan.VMFailed
-	boots := plan.VMStatus{Incarnation: appspec.Incarnation(s, s.Pack), Restart: plan.RestartToken(s), Phase: plan.VMLaunching, StartedAt: 90}
+	boots := plan.VMStatus{Incarnation: appspec.Incarnation(s, s.Pack), Restart: s.RestartToken(), Phase: plan.VMLaunching, StartedAt: 90}
 	serves := boots
 	serves.Phase, serves.Ready, serves.Booted, serves.MeshKey = plan.VMRunning, true, true, "new"
 	for _, tc := range []struct {

@@ -69,7 +69,7 @@ func TestServingNodeKeepsReplicaAcrossAPowerCut(t *testing.T) {
 		}
 		former, served := plantest.ClaimOf(1, 0, crdt.ClaimRunning, true), plantest.ClaimOf(2, 0, crdt.ClaimRunning, true)
 		served.Generation = 2
-		disk := plan.VMStatus{Incarnation: appspec.Incarnation(s, s.Pack), Restart: plan.RestartToken(s), Phase: plan.VMStopped, HasData: true}
+		disk := plan.VMStatus{Incarnation: appspec.Incarnation(s, s.Pack), Restart: s.RestartToken(), Phase: plan.VMStopped, HasData: true}
 		decide := func(self byte) plan.Output {
 			return plan.Plan(plan.Input{Self: stmt.Key{self}, World: w, VMs: map[string]plan.VMStatus{"web-0": disk}, Packs: map[string]plan.PackStatus{"p1": {State: plan.Complete}}})
 		}

@@ -112,7 +112,7 @@ func (p *planner) judgeTrial(s *appspec.Spec, claims []crdt.Claim, c crdt.Claim)
 
 // runs reports whether the VM was started for the release of s.
 func (vm VMStatus) runs(s *appspec.Spec) bool {
-	return vm.Incarnation == appspec.Incarnation(s, s.Pack) && vm.Restart == RestartToken(s)
+	return vm.Incarnation == appspec.Incarnation(s, s.Pack) && vm.Restart == s.RestartToken()
 }
 
 func (vm VMStatus) isInCrashLoop() bool {

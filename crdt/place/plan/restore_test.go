@@ -36,7 +36,7 @@ func TestRestoredReplicaStaysWithItsData(t *testing.T) {
 		{"its app fails at the first start", "", plan.VMStatus{Phase: plan.VMFailed, HasVolumes: true, Reason: "no password"}, true, "no password"},
 		{"its node lacks the secrets", crdt.AwaitsSecrets, plan.VMStatus{Phase: plan.VMStopped, HasVolumes: true}, true, crdt.AwaitsSecrets},
 	} {
-		tc.vm.Incarnation, tc.vm.Restart = appspec.Incarnation(&spec, "p"), plan.RestartToken(&spec)
+		tc.vm.Incarnation, tc.vm.Restart = appspec.Incarnation(&spec, "p"), spec.RestartToken()
 		w := world.World{
 			Instances: []appspec.Spec{spec},
 			Nodes:     []crdt.Node{{Key: self, Labels: labels, Total: crdt.Resources{CPUs: 4, Memory: 4 << 30, Disk: 100 << 30}}},
@@ -52,11 +52,11 @@ func TestRestoredReplicaStaysWithItsData(t *testing.T) {
 }
 
 func TestEndOfAHoldRestartsTheReplicaButEndOfARestoreDoesNot(t *testing.T) {
-	plain := plan.RestartToken(&appspec.Spec{})
-	if plan.RestartToken(&appspec.Spec{HeldFor: []string{"DB"}}) == plain {
+	plain := (&appspec.Spec{}).RestartToken()
+	if (&appspec.Spec{HeldFor: []string{"DB"}}).RestartToken() == plain {
 		t.Error("a held guest would not restart to run its app")
 	}
-	if plan.RestartToken(&appspec.Spec{Restores: map[int]appspec.Restore{0: {ID: "r1"}}}) != plain {
+	if (&appspec.Spec{Restores: map[int]appspec.Restore{0: {ID: "r1"}}}).RestartToken() != plain {
 		t.Error("a restored replica would boot a second time")
 	}
 }

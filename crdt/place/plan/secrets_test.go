@@ -20,7 +20,7 @@ func TestReplicaWithoutItsSecrets(t *testing.T) {
 		Pack: "p2", VCPU: 1, MemoryBytes: 512 << 20, DiskBytes: 5 << 30,
 		Phase: appspec.PhaseRunning,
 	}
-	id, inc, token := appspec.VMID("web", 0), appspec.Incarnation(&spec, "p2"), plan.RestartToken(&spec)
+	id, inc, token := appspec.VMID("web", 0), appspec.Incarnation(&spec, "p2"), spec.RestartToken()
 	const why = "waits for its secrets: run form secret sync web"
 	for _, tc := range []struct {
 		name    string

@@ -2,8 +2,6 @@ package plan
 
 import (
 	"cmp"
-	"crypto/sha256"
-	"encoding/binary"
 	"fmt"
 	"time"
 
@@ -14,40 +12,6 @@ import (
 	"github.com/formthefog/formation/crdt/place/plan/world"
 	"github.com/formthefog/formation/internal/codes"
 )
-
-// RestartToken changes when a replica must boot again with its disk.
-func RestartToken(s *appspec.Spec) uint64 {
-	h := sha256.New()
-	fmt.Fprintf(h, "%d\x00%d\x00%d\x00", s.Restart, s.VCPU, s.MemoryBytes)
-	for _, k := range sortedKeys(s.Env) {
-		fmt.Fprintf(h, "%q=%q\x00", k, s.Env[k])
-	}
-	fmt.Fprintf(h, "\x00%q\x00%q\x00%q", s.SSHKeys, s.Expose, s.Name)
-	if s.Partition == appspec.PartitionFence {
-		fmt.Fprint(h, "\x00fence")
-	}
-	if s.Fence.Isolated {
-		fmt.Fprint(h, "\x00isolated")
-	}
-	if len(s.HeldFor) > 0 {
-		fmt.Fprint(h, "\x00held")
-	}
-	if s.HasCopies() {
-		fmt.Fprint(h, "\x00copies")
-	}
-	if name, _ := s.DiskName(); name != "" { // otherwise a new pack or size means a new disk
-		fmt.Fprintf(h, "\x00%s\x00%d", s.Pack, s.DiskBytes)
-	}
-	return binary.BigEndian.Uint64(h.Sum(nil))
-}
-
-// SettingsToken is RestartToken without the pack and the size of the disk. Those may change
-// without a boot, if the new pack differs only in larger disks.
-func SettingsToken(s *appspec.Spec) uint64 {
-	rest := *s
-	rest.Pack, rest.DiskBytes = "", 0
-	return RestartToken(&rest)
-}
 
 // planRelease is planVM for the release of s, whatever its fallback.
 func (p *planner) planRelease(s *appspec.Spec, claims []crdt.Claim, c crdt.Claim) bool {
@@ -68,7 +32,7 @@ func (p *planner) planRelease(s *appspec.Spec, claims []crdt.Claim, c crdt.Claim
 		}
 		return true
 	}
-	incarnation, restart := appspec.Incarnation(s, s.Pack), RestartToken(s)
+	incarnation, restart := appspec.Incarnation(s, s.Pack), s.RestartToken()
 	current := exists && vm.Incarnation == incarnation && vm.Restart == restart
 	if s.Partition == appspec.PartitionFence {
 		p.raiseGeneration(s, claims, &c)
@@ -131,7 +95,7 @@ func (p *planner) planRelease(s *appspec.Spec, claims []crdt.Claim, c crdt.Claim
 		if c.Reason == "" && kept != "" {
 			setReason(&c, codes.KeepsSize, kept)
 		}
-	case vm.Ready && (c.Release.Trial != 0 || vm.Incarnation == incarnation && vm.Settings == SettingsToken(s)):
+	case vm.Ready && (c.Release.Trial != 0 || vm.Incarnation == incarnation && vm.Settings == s.SettingsToken()):
 		c = before // it serves while its disks grow or its volumes are copied, or until it is stopped
 		p.observeVM(&c, vm)
 	default:
@@ -190,7 +154,7 @@ func isRolloutTurn(w world.World, s *appspec.Spec, claims []crdt.Claim, c crdt.C
 func wantedVM(s *appspec.Spec, c crdt.Claim) VM {
 	return VM{
 		ID: appspec.VMID(c.Instance, c.Slot), Slot: Slot{c.Instance, c.Slot}, Pack: s.Pack, Run: true,
-		Incarnation: appspec.Incarnation(s, s.Pack), Restart: RestartToken(s), Leased: s.Partition == appspec.PartitionFence, Copied: s.HasCopies(),
+		Incarnation: appspec.Incarnation(s, s.Pack), Restart: s.RestartToken(), Leased: s.Partition == appspec.PartitionFence, Copied: s.HasCopies(),
 		NeedsRestore: world.ReplacesLostData(s, c),
 	}
 }
@@ -335,5 +299,5 @@ func shrinkRefusal(s *appspec.Spec, vm VMStatus) string {
 func onlyDiskShrank(s *appspec.Spec, vm VMStatus) bool {
 	as := *s
 	as.DiskBytes = vm.Size.Disk
-	return RestartToken(&as) == vm.Restart
+	return as.RestartToken() == vm.Restart
 }

@@ -197,7 +197,7 @@ func TestReleaseOnTheSameDiskRunsBesideOnlyAVMThatHasWrittenNothing(t *testing.T
 					k.change(s)
 				}
 			})
-			if vm := h.in.VMs["web-0"]; (vm.Next != nil) != k.beside || (vm.Restart == plan.RestartToken(h.spec())) == k.beside {
+			if vm := h.in.VMs["web-0"]; (vm.Next != nil) != k.beside || (vm.Restart == h.spec().RestartToken()) == k.beside {
 				t.Errorf("the VM is %+v", vm)
 			}
 		})

@@ -54,6 +54,10 @@ func TestEverySettingIsSignedShownAndUndone(t *testing.T) {
 		if set.ReleaseID() == before.ReleaseID() {
 			t.Errorf("a change of %s would get no trial: add it to ReleaseID in crdt/appspec/settings.go", f.Name)
 		}
+		isImplied := f.Name == "Pack" || f.Name == "DiskBytes" // without a Disk, they name the disk, and a new one boots anyway
+		if set.RestartToken() == before.RestartToken() && !isImplied {
+			t.Errorf("a change of %s would restart no VM: add it to RestartToken in crdt/appspec/settings.go", f.Name)
+		}
 		next := before
 		if err := next.SetFallback(&set, nil, time.Minute); err != nil {
 			t.Fatal(err)

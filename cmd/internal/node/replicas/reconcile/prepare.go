@@ -29,7 +29,7 @@ func (r *Reconciler) prepareSpares(ctx context.Context, w world.World, spare []s
 		if _, next := slices.BinarySearch(spare, s.ID); !next || s.IsConfidential() || r.packs.statusOf([]string{s.Pack})[s.Pack].State != plan.Complete {
 			continue
 		}
-		key := releaseKey{s.ID, s.Pack, plan.SettingsToken(s)}
+		key := releaseKey{s.ID, s.Pack, s.SettingsToken()}
 		vm, known := r.expected[key]
 		if !known {
 			var err error

@@ -251,7 +251,7 @@ func (r *Reconciler) completeVM(vm *vmDefinition, s *appspec.Spec, v plan.VM) {
 		vm.OwnerKey = vm.Owner.String()
 	}
 	r.addSlotIdentity(&vm.VM)
-	hasFormer := s != nil && len(s.Fallback.Secrets) > 0 && (vm.Incarnation != appspec.Incarnation(s, s.Pack) || vm.Restart != plan.RestartToken(s))
+	hasFormer := s != nil && len(s.Fallback.Secrets) > 0 && (vm.Incarnation != appspec.Incarnation(s, s.Pack) || vm.Restart != s.RestartToken())
 	switch {
 	case vm.Confidential != nil:
 		vm.Secrets = secretOutlines(r.cfg.View(), v.Instance, hasFormer)
@@ -312,7 +312,7 @@ func defineVM(ctx context.Context, content Content, cache *rootCache, s *appspec
 	vm := vmspec.VM{
 		ID: v.ID, Incarnation: v.Incarnation, Pack: v.Pack, Run: v.Run, Restart: v.Restart, Leased: v.Leased, Copied: v.Copied,
 		VCPU: size.CPUs, MemoryBytes: size.Memory, BorrowedBytes: s.BorrowedMemory(), DiskBytes: size.Disk - volumes, VolumeBytes: volumes,
-		Settings: plan.SettingsToken(s), Guest: config, Fence: s.EnforcedFence(), NeedsRestore: v.NeedsRestore, KernelVersion: base.KernelPackageVersion(),
+		Settings: s.SettingsToken(), Guest: config, Fence: s.EnforcedFence(), NeedsRestore: v.NeedsRestore, KernelVersion: base.KernelPackageVersion(),
 	}
 	setStopTimeout(&vm, s.Partition)
 	if s.Sleeps() {

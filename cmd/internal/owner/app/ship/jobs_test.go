@@ -21,7 +21,6 @@ import (
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/nodelabel"
-	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/store"
 	"github.com/formthefog/formation/store/rootnode"
 	storerun "github.com/formthefog/formation/store/run"
@@ -70,7 +69,7 @@ func TestAShipThatChangesOnlyJobsRestartsNothing(t *testing.T) {
 		for _, name := range slices.Sorted(maps.Keys(s.Jobs)) {
 			got = append(got, name, s.Jobs[name].Cron)
 		}
-		if restarts := plan.RestartToken(&s) != plan.RestartToken(&before); strings.Join(got, " ") != step.want || restarts != (step.r.Overrides != nil) || s.Labels[nodelabel.Jobs] == "" {
+		if restarts := s.RestartToken() != before.RestartToken(); strings.Join(got, " ") != step.want || restarts != (step.r.Overrides != nil) || s.Labels[nodelabel.Jobs] == "" {
 			t.Errorf("got %q, want %q; restarts: %v; labels: %v", got, step.want, restarts, s.Labels)
 		}
 	}

@@ -20,7 +20,6 @@ import (
 	"github.com/formthefog/formation/cmd/internal/protocol/text/progress"
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/appspec"
-	"github.com/formthefog/formation/crdt/place/plan"
 )
 
 func wantFallback(r *shiptest.Releases, want appspec.Spec) {
@@ -78,7 +77,7 @@ func TestRestartOfAnUndoneInstanceRestartsTheReleaseThatServes(t *testing.T) {
 	broken := r.ShipBroken()
 	must(t, lifecycle.Restart(t.Context(), r.Client, r.Instance()))
 	previous, ok := new(r.Spec()).Previous()
-	if !ok || previous.Pack != r.First.Pack || plan.RestartToken(&previous) == plan.RestartToken(&r.First) {
+	if !ok || previous.Pack != r.First.Pack || previous.RestartToken() == r.First.RestartToken() {
 		t.Errorf("the release that serves does not restart: %+v", r.Spec().Fallback)
 	}
 	if r.Spec().Fallback.From != broken.Fallback.From || appinfo.WhyUndone(r.Instance()) == "" {
