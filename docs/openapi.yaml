@@ -1274,7 +1274,7 @@ components:
       properties:
         slot: {type: integer}
         text: {type: string}
-        time: {type: string, format: date-time, description: when the node received the line; missing if an older version did}
+        time: {type: string, format: date-time, description: when the node received the line; a stored line may lack it}
     Event:
       type: object
       properties:
@@ -1344,7 +1344,7 @@ components:
       description: One entry of a node's history. Later versions may add kinds.
       properties:
         time: {type: string, format: date-time}
-        kind: {type: string, description: "Of a replica: started, took-over, moved, took-back, gave-back, handed-over, trimmed, released, stopped, resumed, restarted, undid. Of its VM: vm-started, vm-ended, vm-not-started, vm-on-bridge, vm-not-on-bridge, port-blocked, egress-refused, expired, woke, sleep-failed, vm-not-limited, lease-lost. Of visitors or a guest's connections: limit-reached. Of its copies: standby-in-step, standby-dropped, writes-slowed, copy-taken-over, copy-given-up, copy-repaired, copy-saved, copy-removed. Of its scheduled backups: backup-made, backup-failed, backup-overdue, backup-damaged. Of its scheduled jobs: job-failed, job-missed, job-late. Of an owner's webhooks: webhook-failed. Of access to a replica: exec, terminal, volumes, volumes-erased, exec-refused, terminal-refused, volumes-refused, port-refused. Of a node: node-dead, node-alive, node-joined, node-left, synchronised, not-synchronised, disk-full, disk-free, gave-way, key-used-twice, clocks-differ, clocks-agree, draining, not-draining, refused, not-refused, formd-started, formd-stopped, configuration-changed, version-changed. Of an instance: instance-created, instance-changed, instance-deleted, vouch-withdrawn, secret-set, secret-removed. Of members: owner-joined, owner-left, quota-changed, over-quota, within-quota, device-added, device-removed, ticket-revoked."}
+        kind: {type: string, description: "Of a replica: started, took-over, moved, took-back, gave-back, handed-over, trimmed, released, stopped, resumed, restarted, undid. Of its VM: vm-started, vm-ended, vm-not-started, vm-on-bridge, vm-not-on-bridge, port-blocked, egress-refused, expired, woke, sleep-failed, vm-upgraded, vm-not-limited, lease-lost. Of visitors or a guest's connections: limit-reached. Of its copies: standby-in-step, standby-dropped, writes-slowed, copy-taken-over, copy-given-up, copy-repaired, copy-saved, copy-removed. Of its scheduled backups: backup-made, backup-failed, backup-overdue, backup-damaged. Of its scheduled jobs: job-failed, job-missed, job-late. Of an owner's webhooks: webhook-failed. Of access to a replica: exec, terminal, volumes, volumes-erased, exec-refused, terminal-refused, volumes-refused, port-refused. Of a node: node-dead, node-alive, node-joined, node-left, synchronised, not-synchronised, disk-full, disk-free, gave-way, key-used-twice, clocks-differ, clocks-agree, draining, not-draining, refused, not-refused, formd-started, formd-stopped, configuration-changed, version-changed. Of an instance: instance-created, instance-changed, instance-deleted, vouch-withdrawn, secret-set, secret-removed. Of members: owner-joined, owner-left, quota-changed, over-quota, within-quota, device-added, device-removed, ticket-revoked."}
         node: {type: string, description: the node that it is about}
         instance: {type: string, description: the ID; empty if the event is about a node}
         name: {type: string, description: of the instance}
