@@ -309,9 +309,12 @@ func (a *Author) nextStatement(d *document, old, now *appspec.Spec, before, ops 
 	case errors.Is(notOwner, ErrRevokedKey) && !isDelegate:
 		return st, b, notOwner
 	case notOwner != nil && (appspec.NeedsOwner(ops) || !slices.Equal(delegates, old.Delegates)):
-		return st, b, refuseKey(ErrNotOwner, "a change of hosts, delegates, voters, the partition contract, the grant, the fence, the networks, the domains, the privacy or the public chain, or a takeover, needs the owner's key, and %s is a limited key", stmt.KeyOf(a.key))
+		return st, b, refuseKey(ErrNotOwner,
+			"a change of hosts, delegates, voters, the partition contract, the grant, the fence, the networks, the domains, the privacy or the public chain, or a takeover, needs the owner's key, and %s is a limited key",
+			stmt.KeyOf(a.key))
 	case notOwner != nil && (mustReroot || isOverruled || d.bytes > MaxDocBytes):
-		return st, b, refuseKey(ErrNotOwner, "the instance takes no such change from a limited key until its owner has changed it again, so this needs the owner's key")
+		return st, b, refuseKey(ErrNotOwner,
+			"the instance takes no such change from a limited key until its owner has changed it again, so this needs the owner's key")
 	case notOwner != nil && !isDelegate:
 		return st, b, refuseKey(stmt.ErrAuthority, "the limited key %s may not change this instance, because it is not a delegate of it", stmt.KeyOf(a.key))
 	}
@@ -344,7 +347,9 @@ func (a *Author) isBurst(d *document) bool {
 }
 
 // newRoot returns an unsigned root with vals, and its body. It takes ownership of vals.
-func (a *Author) newRoot(vals []appspec.Op, delegates []stmt.Key, device stmt.Key, counter, epoch, generation uint64, heads []stmt.ID) (st stmt.Statement, b specBody, err error) {
+func (a *Author) newRoot(
+	vals []appspec.Op, delegates []stmt.Key, device stmt.Key, counter, epoch, generation uint64, heads []stmt.ID,
+) (st stmt.Statement, b specBody, err error) {
 	ops := append(appspec.MarkContract(vals, len(delegates) > 0), appspec.Op{Key: appspec.KeyGeneration, Value: stmt.AppendUint(nil, generation)})
 	appspec.SortOps(ops)
 	if len(ops) > MaxOps {

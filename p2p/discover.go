@@ -77,6 +77,8 @@ func newTemporaryHost(sockets TCP) (host.Host, error) {
 	if err != nil {
 		return nil, err
 	}
-	parts := &hostParts{key: key, resources: resources, rank: rankDials, cfg: &Config{TCP: sockets}, options: basichost.HostOpts{UserAgent: userAgent, EnablePing: true}}
+	parts := &hostParts{
+		key: key, resources: resources, rank: rankDials, cfg: &Config{TCP: sockets}, options: basichost.HostOpts{UserAgent: userAgent, EnablePing: true},
+	}
 	return parts.assembleHost()
 }

@@ -51,7 +51,9 @@ func (g *gossip) subscribedTopics() []string {
 	return out
 }
 
-func newGossip(ctx context.Context, h *gossipHost, short string, now func() time.Time, near *rttTable, trace pubsub.RawTracer, offence func(p peer.ID, what string)) (*gossip, error) {
+func newGossip(
+	ctx context.Context, h *gossipHost, short string, now func() time.Time, near *rttTable, trace pubsub.RawTracer, offence func(p peer.ID, what string),
+) (*gossip, error) {
 	g := &gossip{
 		host: h, self: h.ID(), network: short, repute: newReputation(now), offence: offence,
 		topics: make(map[string]*pubsub.Topic), subbed: make(map[string]bool),

@@ -79,7 +79,9 @@ func (n *Node) newHost(p parsedAddrs) (host.Host, error) {
 	}
 	if !cfg.ClientOnly {
 		parts.options.EnableHolePunching = true
-		parts.relays = []autorelay.Option{autorelay.WithPeerSource(n.relayCandidates), autorelay.WithMinCandidates(1), autorelay.WithNumRelays(2), autorelay.WithBootDelay(10 * time.Second)}
+		parts.relays = []autorelay.Option{
+			autorelay.WithPeerSource(n.relayCandidates), autorelay.WithMinCandidates(1), autorelay.WithNumRelays(2), autorelay.WithBootDelay(10 * time.Second),
+		}
 		if cfg.Portmap {
 			parts.options.NATManager = basichost.NewNATManager
 		}

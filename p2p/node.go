@@ -97,7 +97,8 @@ func New(cfg Config) (*Node, error) {
 	cfg.Logger = cmp.Or(cfg.Logger, slog.New(slog.DiscardHandler))
 	n := &Node{
 		cfg: cfg, tune: cfg.tune.withDefaults(), log: cfg.Logger,
-		ready: make(chan struct{}), joined: make(chan struct{}, 1), gate: newGate(), penalties: newPenalties(time.Now), rtts: newRTTTable(), loggedAt: make(map[peer.ID]time.Time), bytes: metrics.NewBandwidthCounter(),
+		ready: make(chan struct{}), joined: make(chan struct{}, 1), gate: newGate(), penalties: newPenalties(time.Now),
+		rtts: newRTTTable(), loggedAt: make(map[peer.ID]time.Time), bytes: metrics.NewBandwidthCounter(),
 	}
 	n.ctx, n.cancel = context.WithCancel(context.Background())
 	if n.inner, err = n.newHost(parsed); err != nil {

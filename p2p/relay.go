@@ -29,7 +29,8 @@ const findTimeout = 3 * time.Second
 func (n *Node) startRelay() (err error) {
 	n.relayed = newRelayMeter(n.tune.relayEach, n.tune.relayAll, time.Now)
 	metered := &meteredHost{Host: n.inner, ctx: n.ctx, meter: n.relayed}
-	if n.relay, err = relay.New(metered, relay.WithResources(relayResources()), relay.WithACL(relayACL{n.gate, n.relayed}), relay.WithMetricsTracer(n.relayed)); err != nil {
+	if n.relay, err = relay.New(metered, relay.WithResources(relayResources()),
+		relay.WithACL(relayACL{n.gate, n.relayed}), relay.WithMetricsTracer(n.relayed)); err != nil {
 		return fmt.Errorf("p2p: start relay: %w", err)
 	}
 	return nil

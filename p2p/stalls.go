@@ -74,5 +74,6 @@ func (n *Node) recordStall(c network.Conn, waited time.Duration) {
 		return
 	}
 	n.stalls.add(a, time.Now())
-	n.log.Warn("a TCP connection opened and then stalled, so QUIC is tried first; if the path drops large packets, lower the MTU", "peer", c.RemotePeer(), "address", a)
+	n.log.Warn("a TCP connection opened and then stalled, so QUIC is tried first; if the path drops large packets, lower the MTU",
+		"peer", c.RemotePeer(), "address", a)
 }

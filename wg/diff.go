@@ -117,7 +117,9 @@ func planUpdate(want []Peer, have map[Key]programmedPeer, seen map[Key]Status, n
 // retirePeers removes the peers that are no longer wanted. It keeps a live peer whose addresses go
 // to a key that still awaits its first handshake, unless that key has a fixed endpoint: the next
 // packet then starts the handshake. It returns the kept addresses and their holders.
-func (s *updatePlan) retirePeers(have map[Key]programmedPeer, wanted map[Key]Peer, owner map[netip.Addr]Key, seen map[Key]Status, now time.Time) map[netip.Addr]Key {
+func (s *updatePlan) retirePeers(
+	have map[Key]programmedPeer, wanted map[Key]Peer, owner map[netip.Addr]Key, seen map[Key]Status, now time.Time,
+) map[netip.Addr]Key {
 	kept := map[netip.Addr]Key{}
 	for _, key := range slices.SortedFunc(maps.Keys(have), compareKeys) {
 		if _, ok := wanted[key]; ok {

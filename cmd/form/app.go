@@ -279,9 +279,11 @@ func (a *app) clientConfig(route swarm.Route) (none client.Config, err error) {
 	}
 	return client.Config{
 		AnyProtocol: slices.Contains(commandsForAnyNode, a.command),
-		Route:       route, Hosts: hosts, Key: a.openKey, KnownKey: a.knownKey(k), PublicKey: a.ownKey, ActsFor: actsFor, Keyless: a.hasNoKitOrKey(), KeyNeedsPrompt: a.keyNeedsPrompt,
+		Route:       route, Hosts: hosts, Key: a.openKey, KnownKey: a.knownKey(k), PublicKey: a.ownKey,
+		ActsFor: actsFor, Keyless: a.hasNoKitOrKey(), KeyNeedsPrompt: a.keyNeedsPrompt,
 		SSHKeys: a.readKitSSHKeys, Store: a.packStore(), Logger: a.logger(), ConfidentialDir: a.kitDir().Confidential(),
-		InvitesDir: a.kitDir().Invites(), CacheDir: a.kitDir().Cache, Mirrors: a.getenv(packer.MirrorsVariable), Insecure: a.getenv(packer.InsecureVariable), Publishers: k.BasePublishers,
+		InvitesDir: a.kitDir().Invites(), CacheDir: a.kitDir().Cache, Mirrors: a.getenv(packer.MirrorsVariable),
+		Insecure: a.getenv(packer.InsecureVariable), Publishers: k.BasePublishers,
 		Release: download.Own(a.getenv, a.kitDir().Cache), NoLocalBuilder: a.getenv(packer.OnNodeVariable) != "", QuotasDir: a.kitDir().Quotas(),
 	}, nil
 }

@@ -77,7 +77,8 @@ func (a *app) withBackups(ctx context.Context, arg string, o backupSourceFlags, 
 		return a.withBackupsIn(ctx, arg, o, use)
 	}
 	if o.s3 != (s3Flags{}) || o.instance != "" {
-		return usererr.Errorf(api.ExitUsage, "--instance and the --s3 flags need a place, and %.80q names an instance", arg).Hint("omit them, or name the place; a folder starts with / or ./")
+		return usererr.Errorf(api.ExitUsage, "--instance and the --s3 flags need a place, and %.80q names an instance", arg).
+			Hint("omit them, or name the place; a folder starts with / or ./")
 	}
 	isInstance := false
 	err := a.withInstance(ctx, arg, func(c *client.Client, i api.Instance, h client.Ref) error {

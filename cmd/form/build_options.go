@@ -28,7 +28,8 @@ func addBuildFlags(f *pflag.FlagSet, o *packer.Request) {
 	f.StringVar(&o.Pull, "pull", "", "when to pull from the registry: always, missing or never (default: always for an IMAGE, missing for a FROM)")
 	f.StringVar(&o.Target, "target", "", "the stage of the Dockerfile to build (default: the last)")
 	f.StringArrayVar(&o.BuildArgs, "build-arg", nil, "set an ARG of the Dockerfile: K=V, or K to use the value from the environment (repeatable)")
-	f.StringArrayVar(&o.BuildSecrets, "build-secret", nil, "id=ID,src=FILE or id=ID,env=NAME: a secret for RUN --mount=type=secret, kept out of the pack (repeatable)")
+	f.StringArrayVar(&o.BuildSecrets, "build-secret", nil,
+		"id=ID,src=FILE or id=ID,env=NAME: a secret for RUN --mount=type=secret, kept out of the pack (repeatable)")
 	addPlatformFlag(f, &o.Site.Platform)
 	for flag, usage := range map[string]string{
 		"memory":       "memory `SIZE`, such as 1G (default: the Formfile's, else 512M)",
@@ -55,7 +56,8 @@ func addPlatformFlag(f *pflag.FlagSet, platform *string) {
 // completeRequest adds the source, and this process's input and environment, to the flags of a build.
 func (a *app) completeRequest(r packer.Request, source string) (packer.Request, error) {
 	if source == "-" && cli.IsTerminal(a.stdin) {
-		return r, usererr.Errorf(api.ExitUsage, "- reads an image from standard input, which is a terminal").Hint("for example: docker save web | {form %s -}", commandWords(a.command))
+		return r, usererr.Errorf(api.ExitUsage, "- reads an image from standard input, which is a terminal").
+			Hint("for example: docker save web | {form %s -}", commandWords(a.command))
 	}
 	r.Source, r.Stdin, r.Env = source, a.stdin, map[string]string{}
 	for _, kv := range os.Environ() {

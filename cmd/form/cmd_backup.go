@@ -72,7 +72,8 @@ func (a *app) runBackup(ctx context.Context, arg string, o backupOptions) error 
 		}
 	}
 	if info, err := os.Stat(o.out); err == nil && info.IsDir() {
-		return usererr.Errorf(api.ExitUsage, "%s is a folder", o.out).Hint("{form backups create %s -o %s}", arg, filepath.Join(o.out, strings.ReplaceAll(arg, "/", "-")+".backup"))
+		return usererr.Errorf(api.ExitUsage, "%s is a folder", o.out).
+			Hint("{form backups create %s -o %s}", arg, filepath.Join(o.out, strings.ReplaceAll(arg, "/", "-")+".backup"))
 	}
 	if o.out == "-" && cli.IsTerminal(a.stdout) {
 		return usererr.Errorf(api.ExitUsage, "a backup is binary and cannot be written to a terminal").Hint("redirect standard output, or name a file with -o")
@@ -87,7 +88,9 @@ func (a *app) runBackup(ctx context.Context, arg string, o backupOptions) error 
 	var cleanUp error // after the backup was complete
 	write := func(w io.Writer) error {
 		return a.withSwarm(ctx, func(c *client.Client) (err error) {
-			if done, err = backups.Create(ctx, c, backups.Request{Instance: h, To: w, NoBase: o.noBase, NoSecrets: o.noSecrets, VolumesOnly: o.volumesOnly}); done.Complete {
+			if done, err = backups.Create(ctx, c, backups.Request{
+				Instance: h, To: w, NoBase: o.noBase, NoSecrets: o.noSecrets, VolumesOnly: o.volumesOnly,
+			}); done.Complete {
 				cleanUp, err = err, nil
 			}
 			return err

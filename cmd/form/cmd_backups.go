@@ -20,7 +20,8 @@ import (
 
 func newBackupsCommand(a *app) *cobra.Command {
 	return newGroupCommand("backups", "back up to a file, or let the nodes back up on a schedule",
-		newBackupsCreateCommand(a), newBackupsSetCommand(a), newBackupsOffCommand(a), newBackupsNowCommand(a), newBackupsLsCommand(a), newBackupsVerifyCommand(a), newBackupsRmCommand(a))
+		newBackupsCreateCommand(a), newBackupsSetCommand(a), newBackupsOffCommand(a),
+		newBackupsNowCommand(a), newBackupsLsCommand(a), newBackupsVerifyCommand(a), newBackupsRmCommand(a))
 }
 
 func newBackupsSetCommand(a *app) *cobra.Command {
@@ -79,8 +80,10 @@ later form up adds.`,
 		},
 	}
 	c.Flags().StringVar(&to, "to", "", "the place: s3://BUCKET/PATH, or a folder of the node")
-	c.Flags().StringVar(&every, "every", "", "time between two backups, such as 30m, 6h or 7d (default "+backups.EveryText(uint64(backups.DefaultEvery.Seconds()))+")")
-	c.Flags().StringVar(&keep, "keep", "", "how many of the last backups stay, or a list of last=N, daily=N, weekly=N and monthly=N (default "+backups.DefaultKeep.String()+")")
+	c.Flags().StringVar(&every, "every", "",
+		"time between two backups, such as 30m, 6h or 7d (default "+backups.EveryText(uint64(backups.DefaultEvery.Seconds()))+")")
+	c.Flags().StringVar(&keep, "keep", "",
+		"how many of the last backups stay, or a list of last=N, daily=N, weekly=N and monthly=N (default "+backups.DefaultKeep.String()+")")
 	c.Flags().BoolVar(&sameDisk, "same-disk", false, "accept a folder on the replica's own disk, whose backups are lost with that disk")
 	s3.addFlags(c.Flags())
 	return project.addTo(c)
@@ -308,7 +311,8 @@ func (a *app) removeBackups(ctx context.Context, l *backups.List, ids []string, 
 	}
 	first := list[0]
 	if at := slices.IndexFunc(list, func(b backups.Listed) bool { return b.Instance != first.Instance }); at >= 0 {
-		return usererr.Errorf(api.ExitUsage, "these backups belong to several instances, such as %s (%s) and %s (%s); nothing was deleted", first.Name, first.Instance, list[at].Name, list[at].Instance).
+		return usererr.Errorf(api.ExitUsage, "these backups belong to several instances, such as %s (%s) and %s (%s); nothing was deleted",
+			first.Name, first.Instance, list[at].Name, list[at].Instance).
 			Hint("choose one: add --instance %s", first.Instance)
 	}
 	what := fmt.Sprintf("%s of %s in %s", phrase.Count(len(list), "backup"), cmp.Or(first.Name, first.Instance), l.Place)

@@ -55,7 +55,9 @@ func (a *app) setProjectBackups(ctx context.Context, project projectFlag, r back
 
 // forScheduled collects what use returns for each instance of a project that has a schedule, and prints it. One
 // instance's error does not keep the others from their turn.
-func forScheduled[T any](ctx context.Context, a *app, project projectFlag, show func(*app, []T) error, use func(*client.Client, api.Instance) ([]T, error)) error {
+func forScheduled[T any](
+	ctx context.Context, a *app, project projectFlag, show func(*app, []T) error, use func(*client.Client, api.Instance) ([]T, error),
+) error {
 	return a.withSwarm(ctx, func(c *client.Client) error {
 		p, err := projectbackup.Load(ctx, c, string(project))
 		if err != nil {

@@ -19,7 +19,8 @@ import (
 )
 
 func newCheckpointCommand(a *app) *cobra.Command {
-	return newGroupCommand("checkpoint", "save and restore the data of an instance on its nodes", newCheckpointCreateCommand(a), newCheckpointLsCommand(a), newCheckpointRestoreCommand(a), newCheckpointRmCommand(a))
+	return newGroupCommand("checkpoint", "save and restore the data of an instance on its nodes",
+		newCheckpointCreateCommand(a), newCheckpointLsCommand(a), newCheckpointRestoreCommand(a), newCheckpointRmCommand(a))
 }
 
 func newCheckpointCreateCommand(a *app) *cobra.Command {
@@ -145,7 +146,9 @@ func (a *app) withVolumeReplicas(ctx context.Context, arg string, f func(*client
 	})
 }
 
-func (a *app) restoreCheckpoint(ctx context.Context, c *client.Client, i api.Instance, slots []api.Replica, name string, scope checkpoints.Scope, yes bool) error {
+func (a *app) restoreCheckpoint(
+	ctx context.Context, c *client.Client, i api.Instance, slots []api.Replica, name string, scope checkpoints.Scope, yes bool,
+) error {
 	p, err := checkpoints.PlanRestore(ctx, c, i, slots, name, scope)
 	if err != nil {
 		return err
@@ -153,7 +156,8 @@ func (a *app) restoreCheckpoint(ctx context.Context, c *client.Client, i api.Ins
 	if a.asks(yes) {
 		p.Describe(ctx)
 	}
-	ok, err := a.confirm(ctx, fmt.Sprintf("Start %s with the %s of checkpoint %s?", i.Name, restoredParts(p.ReplacesDisk, p.ChangesPack), name), "Restore", "Keep", yes)
+	ok, err := a.confirm(ctx,
+		fmt.Sprintf("Start %s with the %s of checkpoint %s?", i.Name, restoredParts(p.ReplacesDisk, p.ChangesPack), name), "Restore", "Keep", yes)
 	if err != nil || !ok {
 		return err
 	}

@@ -61,7 +61,8 @@ history lists both, and form update switches between them.`,
 	c.Flags().BoolVar(&r.Reveal, "reveal", false, "commit a confidential instance, although its hosts can read the pack")
 	c.Flags().BoolVar(&r.NoPause, "no-pause", false, "keep the app running while the changes are read")
 	c.Flags().BoolVar(&r.KeepDisk, "keep-disk", false, "if another replica has stored data in a changed file, keep its version instead of refusing")
-	c.Flags().DurationVar(&r.ReadyWithin, "ready-within", 0, "undo the commit if a replica is not ready this long after it starts (default: three times its last start-up time, at least 2m)")
+	c.Flags().DurationVar(&r.ReadyWithin, "ready-within", 0,
+		"undo the commit if a replica is not ready this long after it starts (default: three times its last start-up time, at least 2m)")
 	return c
 }
 

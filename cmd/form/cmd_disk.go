@@ -20,7 +20,8 @@ import (
 )
 
 func newDiskCommand(a *app) *cobra.Command {
-	return newGroupCommand("disk", "list, restore and erase the disks of an instance", newDiskLsCommand(a), newDiskRestoreCommand(a), newDiskRollbackCommand(a), newDiskEraseCommand(a))
+	return newGroupCommand("disk", "list, restore and erase the disks of an instance",
+		newDiskLsCommand(a), newDiskRestoreCommand(a), newDiskRollbackCommand(a), newDiskEraseCommand(a))
 }
 
 func newDiskLsCommand(a *app) *cobra.Command {
@@ -46,7 +47,10 @@ its replica, and is then used only if you restore it.`,
 func (a *app) writeDisks(w io.Writer, disks []client.NodeDisk) {
 	cli.TableOf(w, disks, []string{"DISK", "REPLICA", "STATE", "SIZE", "USED", "PACK", "NODE", "SINCE", "UNTIL", "REASON"}, func(d client.NodeDisk) []string {
 		used := textIf(d.Used > 0, phrase.Bytes(d.Used))
-		return []string{d.Name, strconv.Itoa(d.Slot), d.State, phrase.Bytes(d.Bytes), used, phrase.ShortCID(d.Pack), a.nodeName(d.Node), phrase.Time(d.Since), phrase.Time(d.Until), d.Reason}
+		return []string{
+			d.Name, strconv.Itoa(d.Slot), d.State, phrase.Bytes(d.Bytes), used, phrase.ShortCID(d.Pack),
+			a.nodeName(d.Node), phrase.Time(d.Since), phrase.Time(d.Until), d.Reason,
+		}
 	})
 }
 

@@ -193,7 +193,9 @@ func (a *app) checkBuild() api.Check {
 	}
 	if missing := tools.Missing(needed); len(missing) > 0 {
 		detail, fix := tools.DescribeMissing(missing)
-		return api.Check{Name: "build", State: checkWarn, Detail: detail + "; needed to build packs or bases on this machine; without them, a node builds packs", Fix: fix}
+		return api.Check{
+			Name: "build", State: checkWarn, Detail: detail + "; needed to build packs or bases on this machine; without them, a node builds packs", Fix: fix,
+		}
 	}
 	return api.Check{Name: "build", State: checkOK, Detail: "the tools for form pack build and form base build are installed"}
 }
@@ -212,7 +214,9 @@ func (a *app) checkNode(ctx context.Context) (checks []api.Check, local bool, er
 	if c.IsLocal() {
 		way = "by " + self.API
 	}
-	checks = append(checks, api.Check{Name: "swarm", State: checkOK, Detail: fmt.Sprintf("node %s of network %s answers %s", a.nodeName(self.Node.Key), networkName(self.Network), way)})
+	checks = append(checks, api.Check{
+		Name: "swarm", State: checkOK, Detail: fmt.Sprintf("node %s of network %s answers %s", a.nodeName(self.Node.Key), networkName(self.Network), way),
+	})
 	checks = append(checks, a.checkMembership(ctx, c)...)
 	checks = append(checks, a.checkVersions(ctx, c, self.Node)...)
 	node, err := c.API().Doctor(ctx)

@@ -65,7 +65,8 @@ func (a *app) writeInstance(w io.Writer, i api.Instance, g *appspec.Grant) {
 		{"status", appinfo.StatusText(i)}, {"reason", textIf(i.Status != api.StatusFailure, i.Reason)}, {"pack", i.Pack},
 		{"generation", strconv.FormatUint(i.Generation, 10)},
 		{"wanted", fmt.Sprintf("%d replicas, %s", i.Desired.Replicas, i.Desired.Phase)},
-		{"vcpu", textIf(i.Spec.VCPU > 0, strconv.Itoa(i.Spec.VCPU))}, {"memory", textIf(i.Spec.MemoryBytes > 0, phrase.Memory(i.Spec.MemoryBytes, i.Spec.BorrowedBytes))}, {"disk", size(i.Spec.DiskBytes)},
+		{"vcpu", textIf(i.Spec.VCPU > 0, strconv.Itoa(i.Spec.VCPU))},
+		{"memory", textIf(i.Spec.MemoryBytes > 0, phrase.Memory(i.Spec.MemoryBytes, i.Spec.BorrowedBytes))}, {"disk", size(i.Spec.DiskBytes)},
 		{"expose", strings.Join(i.Spec.Expose, ", ")}, {"hosts", a.hostsText(i)}, {"region", i.Spec.Region}, {"fence", i.Spec.Fence.String()},
 		{"networks", strings.Join(reach.NetworksOf(&appspec.Spec{Networks: i.Spec.Networks}), ", ")}, {"private", textIf(i.Spec.Private, "yes")},
 		{"sleep", textIf(i.Spec.Sleep > 0, i.Spec.Sleep.String())},
@@ -82,7 +83,9 @@ func (a *app) writeInstance(w io.Writer, i api.Instance, g *appspec.Grant) {
 	}
 	fmt.Fprintln(w)
 	cli.TableOf(w, i.Replicas, []string{"REPLICA", "PHASE", "READY", "NODE", "ACCEL", "STARTED", "ADDRESS", "REASON"}, func(r api.Replica) []string {
-		return []string{strconv.Itoa(r.Slot), r.Phase, yesOrNo(r.Ready), a.nodeName(r.Node), stringOrEmpty(r.Accel), phrase.Time(r.StartedAt), stringOrEmpty(r.Address), r.Reason}
+		return []string{
+			strconv.Itoa(r.Slot), r.Phase, yesOrNo(r.Ready), a.nodeName(r.Node), stringOrEmpty(r.Accel), phrase.Time(r.StartedAt), stringOrEmpty(r.Address), r.Reason,
+		}
 	})
 }
 

@@ -61,7 +61,8 @@ in quotes runs in /bin/sh; several arguments run without a shell.`,
 		Args: argsBetween(4, -1, "an INSTANCE, a name for the job, a schedule in quotes, and a command"),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			if at := cmd.ArgsLenAtDash(); at >= 0 && at != 3 {
-				return usererr.Errorf(api.ExitUsage, "an INSTANCE, a name for the job and a schedule in quotes come before --; %d arguments given", at).Hint("usage: %s", cmd.UseLine())
+				return usererr.Errorf(api.ExitUsage, "an INSTANCE, a name for the job and a schedule in quotes come before --; %d arguments given", at).
+					Hint("usage: %s", cmd.UseLine())
 			}
 			if cmd.Flags().Changed("time-limit") && limit < time.Second {
 				return usererr.Errorf(api.ExitUsage, "--time-limit must be between 1s and 168h")
@@ -115,7 +116,8 @@ func newJobsRunCommand(a *app) *cobra.Command {
 				return err
 			}
 			if r.ExitCode == nil {
-				return usererr.Errorf(api.ExitFailed, "the run %s has no exit code: %s", r.ID, r.Reason).Hint("to see the job's command and its other runs: {form jobs %s}", i.Name)
+				return usererr.Errorf(api.ExitFailed, "the run %s has no exit code: %s", r.ID, r.Reason).
+					Hint("to see the job's command and its other runs: {form jobs %s}", i.Name)
 			}
 			if err := a.printJobOutput(ctx, c, i, r); err != nil || r.State == "succeeded" {
 				return err
@@ -129,7 +131,8 @@ func newJobsRunCommand(a *app) *cobra.Command {
 
 func newJobsLogsCommand(a *app) *cobra.Command {
 	return &cobra.Command{
-		Use: "logs INSTANCE [JOB|RUN]", Short: "show the output of a run; by default, of the last one", Args: argsBetween(1, 2, "an INSTANCE, and optionally a JOB or a RUN"),
+		Use: "logs INSTANCE [JOB|RUN]", Short: "show the output of a run; by default, of the last one",
+		Args: argsBetween(1, 2, "an INSTANCE, and optionally a JOB or a RUN"),
 		RunE: a.onInstance(func(ctx context.Context, c *client.Client, i api.Instance, args []string) error {
 			report, err := jobs.Report(ctx, c, i)
 			if err != nil {

@@ -58,7 +58,8 @@ to it with form key delegate. With --mesh, it reaches every port of your instanc
 			}
 			if cmd.Flags().Changed("may") {
 				if d.May, err = crdt.NewScopes(may...); err != nil {
-					return usererr.Errorf(api.ExitUsage, "--may: %s", strings.TrimPrefix(err.Error(), stmt.ErrInvalid.Error()+": ")).Hint("for example: --may read --may deploy:web")
+					return usererr.Errorf(api.ExitUsage, "--may: %s", strings.TrimPrefix(err.Error(), stmt.ErrInvalid.Error()+": ")).
+						Hint("for example: --may read --may deploy:web")
 				}
 			}
 			if mesh != "" {

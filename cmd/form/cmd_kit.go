@@ -229,9 +229,11 @@ func (a *app) askKit(ctx context.Context, o *kitOptions, haveKey bool) error {
 	}
 	host := strings.Join(o.hosts, " ")
 	swarm := huh.NewGroup(
-		huh.NewInput().Title("Ticket of the swarm").Description("form1… from form member invite, or the domain of a public network. Leave empty for the local formd or an open network.").
+		huh.NewInput().Title("Ticket of the swarm").
+			Description("form1… from form member invite, or the domain of a public network. Leave empty for the local formd or an open network.").
 			Value(&o.ticket).Validate(checkTicket),
-		huh.NewInput().Title("Peer to use when no formd runs on this machine").Description("A multiaddr that ends in /p2p/12D3Koo…. Leave empty to use the ticket's peers.").
+		huh.NewInput().Title("Peer to use when no formd runs on this machine").
+			Description("A multiaddr that ends in /p2p/12D3Koo…. Leave empty to use the ticket's peers.").
 			Value(&host).Validate(func(s string) error {
 			if s == "" {
 				return nil
@@ -322,9 +324,11 @@ func (a *app) answerKit(o kitOptions, path string) error {
 		case err != nil && t.Public():
 			a.p.Warn("%s", advice.Join(publicRefusalHints(t), "; "))
 		case err != nil:
-			a.p.Warn("the ticket no longer admits new owners: %v. If network %s does not know your key yet, get a new ticket from a node that has the root key: {form member invite --role owner}", err, t.Name)
+			a.p.Warn("the ticket no longer admits new owners: %v. If network %s does not know your key yet, get a new ticket from a node that has the root key: {form member invite --role owner}",
+				err, t.Name)
 		case !ends.IsZero():
-			a.p.Note("network %s admits your key at your first command, such as {form ls}; run one before the ticket expires at %s", v.Network, ends.UTC().Format(time.RFC3339))
+			a.p.Note("network %s admits your key at your first command, such as {form ls}; run one before the ticket expires at %s",
+				v.Network, ends.UTC().Format(time.RFC3339))
 		}
 	}
 	if o.key == keyNone {

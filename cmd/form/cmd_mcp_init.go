@@ -96,10 +96,12 @@ func (o *mcpInitOptions) check() (may crdt.Scopes, err error) {
 	case !o.sandbox && !o.quota.change(o.given).IsZero():
 		return "", usererr.Errorf(api.ExitUsage, "only a sandbox has a quota").Hint("add --sandbox")
 	case !o.sandbox && o.fence != fence.Change{}:
-		return "", usererr.Errorf(api.ExitUsage, "only a sandbox has a fence of its own").Hint("add --sandbox, or fence in one of your instances; see {form update --help}")
+		return "", usererr.Errorf(api.ExitUsage, "only a sandbox has a fence of its own").
+			Hint("add --sandbox, or fence in one of your instances; see {form update --help}")
 	case o.given("may"):
 		if may, err = crdt.NewScopes(o.may...); err != nil {
-			return "", usererr.Errorf(api.ExitUsage, "--may: %s", strings.TrimPrefix(err.Error(), stmt.ErrInvalid.Error()+": ")).Hint("for example: --may read --may deploy:web")
+			return "", usererr.Errorf(api.ExitUsage, "--may: %s", strings.TrimPrefix(err.Error(), stmt.ErrInvalid.Error()+": ")).
+				Hint("for example: --may read --may deploy:web")
 		}
 	}
 	if o.dir == "" {
@@ -177,7 +179,8 @@ func (a *app) prepareAIAgentKit(ctx context.Context, c *client.Client, o mcpInit
 		return dir, nil, config, err
 	}
 	if agent.Peers = ticket.Bootstrap; len(agent.Peers) == 0 {
-		return dir, nil, config, usererr.Errorf(api.ExitUnreachable, "no node has an address at which the agent could connect").Hint("to look for the cause: {form doctor}")
+		return dir, nil, config, usererr.Errorf(api.ExitUnreachable, "no node has an address at which the agent could connect").
+			Hint("to look for the cause: {form doctor}")
 	}
 	if config, err = loadEarlierAIAgentKit(dir, agent, ticket); err != nil {
 		return dir, nil, config, err
@@ -268,7 +271,8 @@ func admitSandbox(ctx context.Context, c *client.Client, key stmt.Key, o mcpInit
 		return "", err
 	}
 	if self.Network.Open {
-		return "", usererr.Errorf(api.ExitNotAllowed, "an open network has no quotas, so it cannot limit a sandbox").Hint("give the agent a limited key instead: {form mcp init}")
+		return "", usererr.Errorf(api.ExitNotAllowed, "an open network has no quotas, so it cannot limit a sandbox").
+			Hint("give the agent a limited key instead: {form mcp init}")
 	}
 	m, err := admin.FindMember(ctx, c, key.String())
 	if err != nil && client.ExitCode(err) != api.ExitNotFound {

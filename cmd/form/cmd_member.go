@@ -21,7 +21,8 @@ import (
 )
 
 func newMemberCommand(a *app) *cobra.Command {
-	return newGroupCommand("member", "manage the members of the network", newMemberInviteCommand(a), newMemberLsCommand(a), newMemberAddCommand(a), newMemberRmCommand(a), newMemberQuotaCommand(a))
+	return newGroupCommand("member", "manage the members of the network", newMemberInviteCommand(a),
+		newMemberLsCommand(a), newMemberAddCommand(a), newMemberRmCommand(a), newMemberQuotaCommand(a))
 }
 
 func newMemberLsCommand(a *app) *cobra.Command {
@@ -54,7 +55,8 @@ func writeMembers(ctx context.Context, c *client.Client, w io.Writer, list []api
 			state = "at most " + phrase.Bytes(m.Budget)
 		}
 		return []string{
-			m.Key.String(), admin.MemberNodeName(ctx, c, m), rolesText(m), admittedText(m.Admissions), usageText(m.Usage.Instances, m.Quota.Instances), usageText(m.Usage.Replicas, m.Quota.Replicas),
+			m.Key.String(), admin.MemberNodeName(ctx, c, m), rolesText(m), admittedText(m.Admissions),
+			usageText(m.Usage.Instances, m.Quota.Instances), usageText(m.Usage.Replicas, m.Quota.Replicas),
 			usageText(m.Usage.CPUs, m.Quota.CPUs), byteUsageText(m.Usage.Memory, m.Quota.Memory), byteUsageText(m.Usage.Disk, m.Quota.Disk), state,
 		}[:len(header)]
 	})
@@ -209,7 +211,8 @@ of a node that has the key.`,
 			given := cmd.Flags().Changed
 			r := admin.QuotaRequest{Member: args[0], Limits: q.change(given), Budget: ifGiven(given("max-state"), uint64(budget))}
 			if r.Limits.IsZero() && r.Budget == nil {
-				return usererr.Errorf(api.ExitUsage, "no limit was given").Hint("{form member quota %s --max-replicas 20}", args[0]).Hint("to see the current limits: {form member ls}")
+				return usererr.Errorf(api.ExitUsage, "no limit was given").
+					Hint("{form member quota %s --max-replicas 20}", args[0]).Hint("to see the current limits: {form member ls}")
 			}
 			return a.withSwarm(cmd.Context(), func(c *client.Client) error {
 				p, err := admin.PlanQuota(cmd.Context(), c, r)

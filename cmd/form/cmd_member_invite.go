@@ -186,11 +186,14 @@ func (a *app) runPublicInvite(ctx context.Context, c *client.Client, r api.Invit
 	if err != nil {
 		return err
 	}
-	a.p.Note("the network is public: %s can join with this ticket until %s, each with %s of state", phrase.Count(inv.Limit, "member"), phrase.Time(&inv.Expires), phrase.Bytes(inv.Budget))
+	a.p.Note("the network is public: %s can join with this ticket until %s, each with %s of state",
+		phrase.Count(inv.Limit, "member"), phrase.Time(&inv.Expires), phrase.Bytes(inv.Budget))
 	if len(inv.ServedAt) > 0 {
-		a.p.Note("this node serves the ticket at %s; others join with: formd run --join %s, or {form kit init --ticket %[2]s}", wellknown.Address(inv.ServedAt[0]).URL(), inv.ServedAt[0])
+		a.p.Note("this node serves the ticket at %s; others join with: formd run --join %s, or {form kit init --ticket %[2]s}",
+			wellknown.Address(inv.ServedAt[0]).URL(), inv.ServedAt[0])
 	} else {
-		a.p.Note("publish it on a web server as %s; others then join with: formd run --join example.org, or {form kit init --ticket example.org}", wellknown.Address("example.org").URL())
+		a.p.Note("publish it on a web server as %s; others then join with: formd run --join example.org, or {form kit init --ticket example.org}",
+			wellknown.Address("example.org").URL())
 	}
 	return a.p.PrintLine(inv, inv.Ticket)
 }

@@ -19,7 +19,8 @@ import (
 
 func newNetCommand(a *app) *cobra.Command {
 	return newGroupCommand("net", "manage the network and the mesh",
-		newNetPeersCommand(a), newNetStatusCommand(a), newNetAgentCommand(a), newNetConfigCommand(a), newNetJoinCommand(a), newNetLeaveCommand(a), newNetJoinedCommand(a), newNetServiceCommand(a))
+		newNetPeersCommand(a), newNetStatusCommand(a), newNetAgentCommand(a), newNetConfigCommand(a),
+		newNetJoinCommand(a), newNetLeaveCommand(a), newNetJoinedCommand(a), newNetServiceCommand(a))
 }
 
 func newNetStatusCommand(a *app) *cobra.Command {

@@ -132,7 +132,8 @@ func (a *app) runNetRotate(ctx context.Context, c *client.Client, au *crdt.Autho
 	}
 	if slices.Contains(own, d.Key) {
 		return usererr.Errorf(api.ExitUsage, "%s is this machine's own device; its WireGuard key is derived from its device key", d.Key).
-			Hint("to get a new key, replace the device: run {form net agent stop} and {form key device rm %s}, then delete %s or %s", d.Key, a.kitDir().Device(), a.kitDir().Interface())
+			Hint("to get a new key, replace the device: run {form net agent stop} and {form key device rm %s}, then delete %s or %s",
+				d.Key, a.kitDir().Device(), a.kitDir().Interface())
 	}
 	return a.issueMeshKey(ctx, c, au, d, dns)
 }
@@ -214,7 +215,10 @@ func (a *app) buildWGConfig(ctx context.Context, c *client.Client, owner stmt.Ke
 	if err != nil {
 		return wgConfig{}, err
 	}
-	v := wgConfig{Device: d.Key, Name: d.Name, Addresses: []string{id.Address(space).String() + "/128", id.Address4(space).String() + "/32"}, MTU: meshagent.MTU, Zone: settings.Full().Zone, Peers: []wgPeer{}}
+	v := wgConfig{
+		Device: d.Key, Name: d.Name, Addresses: []string{id.Address(space).String() + "/128", id.Address4(space).String() + "/32"},
+		MTU: meshagent.MTU, Zone: settings.Full().Zone, Peers: []wgPeer{},
+	}
 	for _, p := range known.Peers {
 		peer := wgPeer{Name: p.String(), PublicKey: wg.Key(p.Key).String()}
 		for _, at := range p.Routed {
@@ -263,13 +267,15 @@ func isUsableEndpoint(at netip.AddrPort) bool {
 // String formats the configuration for wg-quick.
 func (v wgConfig) String() string {
 	var b strings.Builder
-	fmt.Fprintf(&b, "# Formation device %s %s\n[Interface]\nPrivateKey = %s\nAddress = %s\nMTU = %d\n", v.Name, v.Device, v.PrivateKey, strings.Join(v.Addresses, ", "), v.MTU)
+	fmt.Fprintf(&b, "# Formation device %s %s\n[Interface]\nPrivateKey = %s\nAddress = %s\nMTU = %d\n",
+		v.Name, v.Device, v.PrivateKey, strings.Join(v.Addresses, ", "), v.MTU)
 	switch {
 	case v.Nameserver == "":
 	case v.dns == dnsAll:
 		fmt.Fprintf(&b, "DNS = %s, %s\n", v.Nameserver, v.Zone)
 	case v.dns == dnsMesh:
-		fmt.Fprintf(&b, "PostUp = resolvectl dns %%i %s; resolvectl dnssec %%i no; resolvectl dnsovertls %%i no; resolvectl domain %%i '~%s'; resolvectl default-route %%i false\n", v.Nameserver, v.Zone)
+		fmt.Fprintf(&b, "PostUp = resolvectl dns %%i %s; resolvectl dnssec %%i no; resolvectl dnsovertls %%i no; resolvectl domain %%i '~%s'; resolvectl default-route %%i false\n",
+			v.Nameserver, v.Zone)
 	default:
 		fmt.Fprintf(&b, "# %s resolves names below %s, and refuses others\n", v.Nameserver, v.Zone)
 	}

@@ -167,7 +167,8 @@ func (o *joinOptions) chooseInterface(all []machineJoin) (old machineJoin, err e
 		return meshjoin.Exists(name) || slices.ContainsFunc(all, func(j machineJoin) bool { return j.Interface == name })
 	}
 	if o.Interface != "" && isTaken(o.Interface) {
-		return old, usererr.Errorf(api.ExitFailed, "this machine uses the interface name %s for something else", o.Interface).Hint("leave out --interface, or choose another name")
+		return old, usererr.Errorf(api.ExitFailed, "this machine uses the interface name %s for something else", o.Interface).
+			Hint("leave out --interface, or choose another name")
 	}
 	o.Interface = cmp.Or(o.Interface, old.Interface)
 	for n := 0; o.Interface == "" || isTaken(o.Interface); n++ {

@@ -28,7 +28,8 @@ import (
 // device needs the owner's key; after that, root connects with the device's key.
 func (a *app) joinLaunch(ctx context.Context, withNodes bool) (l meshAgentLaunch, nodes []string, err error) {
 	if a.getenv("SUDO_USER") != "" && a.hasNoKitOrKey() {
-		return l, nil, usererr.Errorf(api.ExitNotFound, "root has no kit in %s", a.kitDir().Config).Hint("run the command without sudo; it asks for root when it needs it")
+		return l, nil, usererr.Errorf(api.ExitNotFound, "root has no kit in %s", a.kitDir().Config).
+			Hint("run the command without sudo; it asks for root when it needs it")
 	}
 	w, err := a.findRoute()
 	if err != nil {

@@ -88,7 +88,9 @@ func (a *app) checkMesh(ctx context.Context) (checks []api.Check) {
 	}
 	o := joinOptions{permanent: true}
 	if k, err := a.loadKit(); err == nil && k.JoinFormnet && !slices.ContainsFunc(own, func(j machineJoin) bool { return j.service != nil }) {
-		c := api.Check{Name: "mesh-service", State: checkWarn, Detail: "the kit asks to join the mesh permanently, but no service does that", Fix: o.command().String()}
+		c := api.Check{
+			Name: "mesh-service", State: checkWarn, Detail: "the kit asks to join the mesh permanently, but no service does that", Fix: o.command().String(),
+		}
 		if err := o.checkMachine(); err != nil {
 			text, hints, _ := a.explainError(err)
 			c.Detail, c.Fix = text, hints[0].String()

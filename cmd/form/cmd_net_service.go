@@ -42,7 +42,9 @@ func (a *app) installService(ctx context.Context, j meshjoin.Join, old machineJo
 	}
 	s := meshservice.Service{Join: j, Source: source, Kit: kitDir}
 	isNew := old.service == nil || old.Interface != j.Interface
-	changed, err := thisMachine.Install(ctx, s, meshservice.Files{Program: meshservice.OwnProgram, Secret: secret, Nodes: entrynodes.Encode(nodes), Login: a.sshLogin()})
+	changed, err := thisMachine.Install(ctx, s, meshservice.Files{
+		Program: meshservice.OwnProgram, Secret: secret, Nodes: entrynodes.Encode(nodes), Login: a.sshLogin(),
+	})
 	if now := old.status; err == nil && !changed && now != nil && now.Program != "" && now.Synced && now.Join == j && now.ResolverProblem == "" {
 		if program, err := meshservice.HashProgram(); err != nil || program == now.Program {
 			return err

@@ -91,7 +91,8 @@ func (a *app) runNew(ctx context.Context, name string, o serverOptions) (err err
 	}
 	// The base alone is a server too, and needs neither Debian's archive nor a build sandbox.
 	if err = ship(); packer.IsStepFailure(err) && len(o.install) == 0 {
-		a.p.Warn("%s starts without D-Bus, which timedatectl and hostnamectl need, and without security updates: %v\nhint: to add both later: {form ssh %[1]s -- %[3]s}",
+		a.p.Warn("%s starts without D-Bus, which timedatectl and hostnamectl need, and without security updates: %v\n"+
+			"hint: to add both later: {form ssh %[1]s -- %[3]s}",
 			name, err, "apt-get update && apt-get install -y dbus unattended-upgrades && systemctl enable --now apt-daily.timer apt-daily-upgrade.timer")
 		o.noBus = true
 		if text, err = o.renderFormfile(name); err == nil {

@@ -25,7 +25,8 @@ import (
 )
 
 func newNodeCommand(a *app) *cobra.Command {
-	return newGroupCommand("node", "manage the nodes of the swarm", newNodeAddCommand(a), newNodeUpgradeCommand(a), newNodeRmCommand(a), newNodeLsCommand(a), newNodeStatusCommand(a),
+	return newGroupCommand("node", "manage the nodes of the swarm", newNodeAddCommand(a),
+		newNodeUpgradeCommand(a), newNodeRmCommand(a), newNodeLsCommand(a), newNodeStatusCommand(a),
 		newNodeDrainCommand(a, true), newNodeDrainCommand(a, false),
 		newNodeForgetCommand(a), newNodeLeaveCommand(a), newNodeOperatorCommand(a), newNodeRefuseCommand(a), newNodeVouchCommand(a), newNodeWhoCommand(a))
 }
@@ -189,7 +190,8 @@ func writeNode(w io.Writer, n api.Node, more ...[2]string) {
 		{"holds", phrase.Count(len(n.Holds), "pack")}, {"region", n.Region}, {"labels", admin.NodeLabelsText(n.Labels)},
 		{"version", n.Version}, {"operators", keysText(n.Operators)}, {"assigned operator", operatorText(n.Operator)},
 		{"strangers share", admin.StrangerLimitsText(n.StrangerLimits)},
-		{"contact", n.Contact}, {"reserved", admin.LimitsText(stmt.Quota{CPUs: reserve.CPUs, Memory: reserve.Memory, Disk: reserve.Disk})}, {"per owner", admin.LimitsText(perOwner)},
+		{"contact", n.Contact}, {"reserved", admin.LimitsText(stmt.Quota{CPUs: reserve.CPUs, Memory: reserve.Memory, Disk: reserve.Disk})},
+		{"per owner", admin.LimitsText(perOwner)},
 		{"vouched for by", keysText(vouchers)}, {"equivocated", admin.EquivocationsText(n.Equivocations)}, {"twin at", n.Twin},
 	}, more...)...)
 	for _, a := range n.Addrs {

@@ -74,7 +74,8 @@ func loadJoinFile(path string) (*stmt.Ticket, error) {
 		return nil, nil
 	}
 	if stmt.HasTicketPrefix(path) && len(path) > 100 {
-		return nil, usererr.Errorf(api.ExitUsage, "--join-file takes a file, not the ticket itself").Hint("save the ticket to a file; other users can read command lines")
+		return nil, usererr.Errorf(api.ExitUsage, "--join-file takes a file, not the ticket itself").
+			Hint("save the ticket to a file; other users can read command lines")
 	}
 	text, err := readSmallFile(path)
 	if err != nil {

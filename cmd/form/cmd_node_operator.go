@@ -34,7 +34,8 @@ to remove the assignment.`,
 		RunE: func(cmd *cobra.Command, args []string) error {
 			if len(args) == 2 {
 				if remove {
-					return usererr.Errorf(api.ExitUsage, "--remove withdraws your own confirmation, and takes no OWNER").Hint("to remove the root key's assignment: {form node operator %s %s}", args[0], noOperator)
+					return usererr.Errorf(api.ExitUsage, "--remove withdraws your own confirmation, and takes no OWNER").
+						Hint("to remove the root key's assignment: {form node operator %s %s}", args[0], noOperator)
 				}
 				return a.withSwarm(cmd.Context(), func(c *client.Client) error { return a.runAssignOperator(cmd.Context(), c, args[0], args[1]) })
 			}

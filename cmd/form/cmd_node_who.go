@@ -55,7 +55,8 @@ func (a *app) parseFlowQuery(address, at string, within time.Duration) (q api.Fl
 	}
 	q.Within = within
 	if within < 0 || within > api.MaxFlowTolerance {
-		return q, usererr.Errorf(api.ExitUsage, "--within: %s is not between 0s and %.0fh", within, api.MaxFlowTolerance.Hours()).Hint("omit --within to allow five minutes")
+		return q, usererr.Errorf(api.ExitUsage, "--within: %s is not between 0s and %.0fh", within, api.MaxFlowTolerance.Hours()).
+			Hint("omit --within to allow five minutes")
 	}
 	if !hasZone {
 		a.p.Note("the time has no zone, so it is read as %s", q.At.Format(time.RFC3339))

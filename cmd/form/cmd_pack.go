@@ -25,7 +25,8 @@ import (
 
 func newPackCommand(a *app) *cobra.Command {
 	return newGroupCommand("pack", "build, inspect and share packs",
-		newPackValidateCommand(a), newPackBuildCommand(a), newPackHistoryCommand(a), newPackLsCommand(a), newPackInspectCommand(a), newPackRmCommand(a), newPackPruneCommand(a),
+		newPackValidateCommand(a), newPackBuildCommand(a), newPackHistoryCommand(a),
+		newPackLsCommand(a), newPackInspectCommand(a), newPackRmCommand(a), newPackPruneCommand(a),
 		newPackDiffCommand(a), newPackSBOMCommand(a), newPackPublishCommand(a), newPackPullCommand(a), newPackExportCommand(a), newPackImportCommand(a))
 }
 

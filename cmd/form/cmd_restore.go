@@ -144,7 +144,8 @@ has kept.`,
 			}
 			if o.deleted != "" {
 				if o.scope.withPack {
-					return usererr.Errorf(api.ExitUsage, "--with-pack needs a file: a deleted instance returns with its last release").Hint("{form restore --deleted %s}", o.deleted)
+					return usererr.Errorf(api.ExitUsage, "--with-pack needs a file: a deleted instance returns with its last release").
+						Hint("{form restore --deleted %s}", o.deleted)
 				}
 				if len(args) > 0 {
 					return usererr.Errorf(api.ExitUsage, "--deleted takes no file").Hint("{form restore --deleted %s}", o.deleted)
@@ -164,7 +165,8 @@ has kept.`,
 		},
 	}
 	c.Flags().StringVar(&o.deleted, "deleted", "", "restore this INSTANCE or INSTANCE/N, deleted within the last week")
-	c.Flags().BoolVar(&o.acceptLoss, "accept-loss", false, "with --deleted: if the holder's data cannot be found, take a standby's copy, which may be older; an app without volumes may also start empty")
+	c.Flags().BoolVar(&o.acceptLoss, "accept-loss", false,
+		"with --deleted: if the holder's data cannot be found, take a standby's copy, which may be older; an app without volumes may also start empty")
 	o.addFlags(c.Flags())
 	o.scope.addFlags(c.Flags())
 	o.scheduled.addFlags(c.Flags())
@@ -212,7 +214,8 @@ func (a *app) runRestore(cmd *cobra.Command, file string, o restoreOptions) erro
 		defer f.Close()
 		in = f
 	} else if o.secrets.readsStdin() {
-		return usererr.Errorf(api.ExitUsage, "standard input cannot carry both the backup and a secret").Hint("read the secret from a file, as in --secret token=token.txt")
+		return usererr.Errorf(api.ExitUsage, "standard input cannot carry both the backup and a secret").
+			Hint("read the secret from a file, as in --secret token=token.txt")
 	}
 	key, err := a.openKeyForBackups()
 	if err != nil {
@@ -251,7 +254,8 @@ func (a *app) confirmAndRestore(ctx context.Context, c *client.Client, p *restor
 		if a.asks(yes) {
 			p.DescribeReplacement(ctx)
 		}
-		question := fmt.Sprintf("Replace the %s of %s with the backup from %s?", restoredParts(p.ReplacesDisk, p.ChangesPack), p.Name, p.Source.Made.Local().Format(time.DateTime))
+		question := fmt.Sprintf("Replace the %s of %s with the backup from %s?",
+			restoredParts(p.ReplacesDisk, p.ChangesPack), p.Name, p.Source.Made.Local().Format(time.DateTime))
 		if p.IsLost {
 			question = "No node that answers has the present data. " + question
 		}

@@ -51,7 +51,8 @@ of a commit, the replica that was committed still has those changes on its disk.
 	}
 	wait.addDefaultFlags(c.Flags())
 	c.Flags().IntVar(&r.Release, "release", 0, "the release's number in form releases (default: the previous one)")
-	c.Flags().BoolVar(&r.KeepDisk, "keep-disk", false, "keep the present disk instead of refusing, if its data hides a file of that release, or the earlier disk is on another node")
+	c.Flags().BoolVar(&r.KeepDisk, "keep-disk", false,
+		"keep the present disk instead of refusing, if its data hides a file of that release, or the earlier disk is on another node")
 	c.Flags().BoolVar(&r.Volumes, "volumes", false, "roll back the data too, in the volumes and on the disk")
 	return c
 }

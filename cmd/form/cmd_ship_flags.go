@@ -48,13 +48,15 @@ func (o *shipOptions) addFlags(f *pflag.FlagSet) {
 		f.BoolVar(&r.LeaveNow, "leave-now", false, "with --on: drop the former hosts at once, and give up the data that only they have")
 	}
 	addSeparateDataFlag(f, &r.SeparateData)
-	f.BoolVar(&r.KeepDisk, "keep-disk", false, "if the pack changes a file in which the app has stored data, or code that a volume hides, keep the app's version instead of refusing")
+	f.BoolVar(&r.KeepDisk, "keep-disk", false,
+		"if the pack changes a file in which the app has stored data, or code that a volume hides, keep the app's version instead of refusing")
 	f.BoolVar(&r.NewDisk, "new-disk", false, "start with empty disks; the current ones can be restored for a week, with their pack")
 	addDropCommitsFlag(f, &r.DropCommits)
 	f.BoolVar(&r.Reset, "reset", false, "drop --memory, --volume, --target and similar flags of earlier ships, which an update otherwise keeps")
 	addGrantFlags(f, &r.Grant)
 	f.BoolVar(&r.NoRollback, "no-rollback", false, "keep a release that does not become ready, for debugging, instead of returning to the previous one")
-	f.DurationVar(&r.ReadyWithin, "ready-within", 0, "undo a release that is not ready after this time (default: 3m, or more if its last start or its health check needs it)")
+	f.DurationVar(&r.ReadyWithin, "ready-within", 0,
+		"undo a release that is not ready after this time (default: 3m, or more if its last start or its health check needs it)")
 	o.wait.addDefaultFlags(f)
 	f.DurationVar(&o.hold, "hold", await.DefaultHold, "how long to wait for enough peers to store the pack, and for confidential guests to get their key")
 	f.StringArrayVar(&o.domains, "domain", nil, "own DNS name that leads to the app, as HOST[/PATH] with the options of DOMAIN; later ships keep it (repeatable)")
@@ -64,7 +66,8 @@ func (o *shipOptions) addFlags(f *pflag.FlagSet) {
 func (o *shipOptions) addReleaseFlags(f *pflag.FlagSet) {
 	r := &o.request
 	f.StringArrayVarP(&o.env, "env", "e", nil, "variable for the entrypoint: K=V to set it, K- to remove it; only you and its hosts can read it (repeatable)")
-	f.StringArrayVar(&o.sshKeys, "ssh-key", nil, "SSH public key, or file of keys, that may log in besides the kit's; replaces those of earlier ships and other kits, and none only removes them (repeatable)")
+	f.StringArrayVar(&o.sshKeys, "ssh-key", nil,
+		"SSH public key, or file of keys, that may log in besides the kit's; replaces those of earlier ships and other kits, and none only removes them (repeatable)")
 	(*replicateFlag)(&r.Replicate).addFlag(f, " (default: as before, or the Formfile's, else sync for one replica or with a VOLUME)")
 }
 
@@ -74,7 +77,8 @@ func (o *shipOptions) addPolicyFlags(f *pflag.FlagSet) {
 	(*hostsFlag)(&r.On).addFlag(f, " (default: as before, or the kit's)")
 	f.IntVar(&r.Replicas, "replicas", 0, "how many replicas to run (default: the Formfile's, else 1, or 2 with --ephemeral)")
 	f.StringVar(&o.region, "region", "", "run only on nodes in this region (empty: any region)")
-	f.StringVar(&o.voters, "voters", "auto", "voters for PARTITION stop-minority or fence: an odd number of nodes separated by commas, a count, or auto, which picks 3")
+	f.StringVar(&o.voters, "voters", "auto",
+		"voters for PARTITION stop-minority or fence: an odd number of nodes separated by commas, a count, or auto, which picks 3")
 	f.StringArrayVar(&o.labels, "label", nil, "label that a node must have: K=V to require it, K- to remove the requirement (repeatable)")
 	addFenceFlags(f, &r.Fence)
 	addReachFlags(f, &r.Reach)
@@ -113,10 +117,11 @@ func addReachFlags(f *pflag.FlagSet, r *ship.Reach) {
 		}
 		return nil
 	})
-	f.Func("network", "`list` of networks on which your other instances reach this one: names, default, project, project:NAME; or none (default: as before, or default)", func(value string) error {
-		r.Networks = append(r.Networks, strings.Split(value, ",")...)
-		return nil
-	})
+	f.Func("network", "`list` of networks on which your other instances reach this one: names, default, project, project:NAME; or none (default: as before, or default)",
+		func(value string) error {
+			r.Networks = append(r.Networks, strings.Split(value, ",")...)
+			return nil
+		})
 }
 
 func addFenceFlags(f *pflag.FlagSet, c *fence.Change) {

@@ -28,8 +28,10 @@ type secretFlags struct {
 func (o *secretFlags) addFlags(f *pflag.FlagSet) {
 	f.StringArrayVar(&o.files, "secret", nil, "set a secret before the instance starts: NAME=FILE, or NAME to read standard input (repeatable)")
 	f.StringArrayVar(&o.vars, "secret-env", nil, "like --secret, and also pass it to the entrypoint as an environment variable (repeatable)")
-	f.StringVar(&o.sitePassword, "site-password", "", "`file` with a password that the visitors of the site need from its first start, or - for standard input; see form site password set")
-	f.StringArrayVar(&o.envFiles, "env-file", nil, "file of NAME=VALUE lines, each set as by --secret-env; quotes around a value and # comments are removed (repeatable)")
+	f.StringVar(&o.sitePassword, "site-password", "",
+		"`file` with a password that the visitors of the site need from its first start, or - for standard input; see form site password set")
+	f.StringArrayVar(&o.envFiles, "env-file", nil,
+		"file of NAME=VALUE lines, each set as by --secret-env; quotes around a value and # comments are removed (repeatable)")
 }
 
 // listFiles returns the files that the flags name.

@@ -65,7 +65,8 @@ func (f *simFlags) addFlags(cmd *cobra.Command) {
 	cmd.Flags().IntVar(&f.nodes, "nodes", 0, "number of nodes (0: the scenario's default)")
 	cmd.Flags().StringVar(&f.jsonl, "jsonl", "", "write the events to this file, one JSON object per line (with --seeds, of the last seed)")
 	cmd.Flags().StringVar(&f.html, "html", "", "write the run to this file as a web page with a timeline")
-	cmd.Flags().StringVar(&f.tier, "tier", tierDES, "simulator: des (virtual time), live (real hosts in virtual time), proc (real daemons; needs root) or vm (real VMs too)")
+	cmd.Flags().StringVar(&f.tier, "tier", tierDES,
+		"simulator: des (virtual time), live (real hosts in virtual time), proc (real daemons; needs root) or vm (real VMs too)")
 	cmd.Flags().DurationVar(&f.span, "for", 0, "run only this much of the scenario (0: all)")
 	cmd.Flags().StringVar(&f.logs, "logs", "", "folder for the daemons' logs in the tiers proc and vm")
 	cmd.Flags().StringVar(&f.base, "base", "", "CAR file with the base for the VMs of tier vm, or with the pack of a site")

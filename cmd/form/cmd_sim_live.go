@@ -102,7 +102,8 @@ func (a *app) runLive(ctx context.Context, p *scenario.Plan, f *simFlags) error 
 	if err := a.reportSimulation(r, r.Cut, line, r.Notes, r.Bad); err != nil || len(r.Bad) == 0 {
 		return cmp.Or(err, ctx.Err())
 	}
-	return usererr.Errorf(api.ExitFailed, "%s: %d broken", r.Scenario, len(r.Bad)).Hint("the same seed may pass next time, because the hosts in this tier are real")
+	return usererr.Errorf(api.ExitFailed, "%s: %d broken", r.Scenario, len(r.Bad)).
+		Hint("the same seed may pass next time, because the hosts in this tier are real")
 }
 
 func playLive(ctx context.Context, p *scenario.Plan, span time.Duration) (*live.Result, error) {

@@ -102,7 +102,8 @@ func (a *app) runProc(ctx context.Context, p *scenario.Plan, f *simFlags, base s
 	if err := f.writeRecording(r.Recording); err != nil {
 		return err
 	}
-	line := fmt.Sprintf("seed=%d nodes=%d steps=%d tier=%s real=%v acknowledged=%d unanswered=%d", r.Seed, r.Nodes, r.Steps, r.Tier, r.Real, r.Acknowledged, r.Unanswered)
+	line := fmt.Sprintf("seed=%d nodes=%d steps=%d tier=%s real=%v acknowledged=%d unanswered=%d",
+		r.Seed, r.Nodes, r.Steps, r.Tier, r.Real, r.Acknowledged, r.Unanswered)
 	if err := a.reportSimulation(r, r.Cut, line, r.Notes, r.Bad); err != nil || len(r.Bad) == 0 {
 		return cmp.Or(err, ctx.Err())
 	}

@@ -151,7 +151,8 @@ const loginShell = `cd 2>/dev/null; s=$SHELL; [ -x "$s" ] || s=sh; if [ $# = 0 ]
 // logInByExec is form ssh for a key that may run commands, but that the guest's SSH server does not know.
 func (a *app) logInByExec(ctx context.Context, c *client.Client, i api.Instance, h client.Ref, command []string, o sshOptions) error {
 	if len(o.forwards)+len(o.options) > 0 {
-		return usererr.Errorf(api.ExitUsage, "-L and -o need an SSH key that %s accepts, and this limited key has none there", i.Name).Hint("to reach a port: {form forward --help}")
+		return usererr.Errorf(api.ExitUsage, "-L and -o need an SSH key that %s accepts, and this limited key has none there", i.Name).
+			Hint("to reach a port: {form forward --help}")
 	}
 	argv := []string{"sh", "-c", loginShell, "sh"}
 	if len(command) > 0 {

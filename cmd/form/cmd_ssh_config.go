@@ -76,7 +76,9 @@ func (a *app) runSSHConfig(ctx context.Context, names []string) (err error) {
 	var b strings.Builder
 	for _, i := range list {
 		user, port := a.findLogin(ctx, c, i)
-		b.WriteString(sshBlock(sshTarget{self: self, global: global, name: i.Name, id: i.ID, user: user, port: port, replicas: i.Desired.Replicas, key: a.kitDir().SSHKey()}))
+		b.WriteString(sshBlock(sshTarget{
+			self: self, global: global, name: i.Name, id: i.ID, user: user, port: port, replicas: i.Desired.Replicas, key: a.kitDir().SSHKey(),
+		}))
 	}
 	return a.p.PrintResult(map[string]string{"config": b.String()}, func(w io.Writer) { fmt.Fprint(w, b.String()) })
 }

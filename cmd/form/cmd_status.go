@@ -111,7 +111,9 @@ func (a *app) printStatus(list []api.Instance, backups map[string][]api.BackupSt
 	out := make([]report, 0, len(list))
 	for _, i := range list {
 		fake := lists.Map(status.FakeReplicas(i), func(r api.Replica) int { return r.Slot })
-		out = append(out, report{i.ID, i.Name, i.Pack, i.Status, i.Reason, i.Code, i.Protection, backups[i.ID], jobs[i.ID], fake, i.Confidential, i.Simulated, i.NewerKernel, i.Locked})
+		out = append(out, report{
+			i.ID, i.Name, i.Pack, i.Status, i.Reason, i.Code, i.Protection, backups[i.ID], jobs[i.ID], fake, i.Confidential, i.Simulated, i.NewerKernel, i.Locked,
+		})
 	}
 	var v any = out
 	if !ofPack {

@@ -72,22 +72,27 @@ this checkout once had it, or if git shows it as deleted.`,
 	f.BoolVar(&o.NoCache, "no-cache", false, "run every build step again")
 	addPlatformFlag(f, &o.Platform)
 	f.BoolVar(&o.Recreate, "force-recreate", false, "restart the named services, or all, even if they are unchanged")
-	f.BoolVar(&o.KeepDisk, "keep-disk", false, "if an image changes a file in which its service has stored data, or code that a volume hides, keep the service's version instead of refusing")
+	f.BoolVar(&o.KeepDisk, "keep-disk", false,
+		"if an image changes a file in which its service has stored data, or code that a volume hides, keep the service's version instead of refusing")
 	addDropCommitsFlag(f, &o.DropCommits)
 	addSeparateDataFlag(f, &o.SeparateData)
 	f.BoolVar(&o.NoRollback, "no-rollback", false, "keep an update that does not become ready, for debugging, instead of returning to the previous one")
-	f.DurationVar(&o.ReadyWithin, "ready-within", 0, "undo an update that is not ready after this time (default: 3m, or more if its last start or its health check needs it)")
+	f.DurationVar(&o.ReadyWithin, "ready-within", 0,
+		"undo an update that is not ready after this time (default: 3m, or more if its last start or its health check needs it)")
 	(*replicateFlag)(&o.Replicate).addFlag(f, "; skips ephemeral services without volumes or copies")
 	(*hostsFlag)(&o.On).addFlag(f, " (default: as before, or the kit's)")
-	addConfidentialFlag(f, &o.Confidential, "hide all services from their hosts; the `MODE` locked, as in --confidential=locked, shuts their owner out too (default: as before)")
+	addConfidentialFlag(f, &o.Confidential,
+		"hide all services from their hosts; the `MODE` locked, as in --confidential=locked, shuts their owner out too (default: as before)")
 	addGrantFlags(f, &o.Grant)
 	f.BoolVar(&o.RemoveOrphans, "remove-orphans", false, "take down services that are no longer in the file; their data stays")
 	f.StringArrayVar(&o.project.Public, "public", nil, "make this service's first port public through ingress nodes, until --private (repeatable)")
 	f.StringArrayVar(&o.project.Private, "private", nil, "end an earlier --public of this `SERVICE` (repeatable)")
 	f.StringArrayVar(&o.project.Unset, "unset", nil, "drop the stored value of a `VARIABLE` that is not set here (repeatable)")
 	f.StringArrayVar(&o.project.Prune, "prune", nil, "remove the files that other checkouts have shipped below this local `PATH`, and that it lacks (repeatable)")
-	f.StringArrayVar(&o.sitePasswords, "site-password", nil, "`SERVICE=FILE` with a password that the visitors of that service need from its first start (repeatable)")
-	f.BoolVar(&o.dryRun, "dry-run", false, "build and check as usual, and show the services and all findings, but change no instance; without a swarm, check only the files")
+	f.StringArrayVar(&o.sitePasswords, "site-password", nil,
+		"`SERVICE=FILE` with a password that the visitors of that service need from its first start (repeatable)")
+	f.BoolVar(&o.dryRun, "dry-run", false,
+		"build and check as usual, and show the services and all findings, but change no instance; without a swarm, check only the files")
 	return c
 }
 
@@ -222,7 +227,9 @@ func writeProject(w io.Writer, p *compose.Project) {
 		}
 		after := lists.Map(s.DependsOn, func(d compose.Dependency) string { return d.Service })
 		cell := func(list []string) string { return strings.Join(list, ",") }
-		rows = append(rows, []string{s.Instance, from, strconv.Itoa(s.Replicas), strconv.Itoa(s.VCPU), phrase.Bytes(s.MemoryBytes), cell(ports), cell(s.DataPaths()), cell(after)})
+		rows = append(rows, []string{
+			s.Instance, from, strconv.Itoa(s.Replicas), strconv.Itoa(s.VCPU), phrase.Bytes(s.MemoryBytes), cell(ports), cell(s.DataPaths()), cell(after),
+		})
 	}
 	if len(rows) > 0 {
 		cli.Table(w, []string{"INSTANCE", "FROM", "REPLICAS", "VCPU", "MEMORY", "PORTS", "VOLUMES", "AFTER"}, rows)

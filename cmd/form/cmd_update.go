@@ -57,7 +57,9 @@ add --no-wait.`,
 // runUpdate ships a pack to an instance, if one is named. Otherwise it applies the flags.
 func (a *app) runUpdate(ctx context.Context, instance string, pack []string, o shipOptions) error {
 	inPlace, inPack := len(pack) == 0, len(o.build.Overrides) > 0 // such settings are stored in the pack
-	for _, f := range []string{"file", "no-cache", "hold", "keep-disk", "new-disk", "drop-commits", "pull", "target", "build-arg", "build-secret", "platform", "reset"} {
+	for _, f := range []string{
+		"file", "no-cache", "hold", "keep-disk", "new-disk", "drop-commits", "pull", "target", "build-arg", "build-secret", "platform", "reset",
+	} {
 		if inPlace && o.given(f) && (f != "new-disk" || !inPack) {
 			return usererr.Errorf(api.ExitUsage, "--%s applies only when you name a pack to ship", f).
 				Hint("to ship the current folder: {form update %s .}", instance)

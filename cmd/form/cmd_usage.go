@@ -152,7 +152,8 @@ func (a *app) printUsage(r report.Report, asCSV bool) (err error) {
 			receipts += len(c.Receipts)
 			nodes[c.Node] = true
 		}
-		a.p.Note("verified %s of %s; a receipt proves what a node claimed, not that it did the work", phrase.Count(receipts, "receipt"), phrase.Count(len(nodes), "node"))
+		a.p.Note("verified %s of %s; a receipt proves what a node claimed, not that it did the work",
+			phrase.Count(receipts, "receipt"), phrase.Count(len(nodes), "node"))
 	}
 	return cmp.Or(err, usage.Incomplete(r.Problems))
 }

@@ -62,7 +62,8 @@ func newVerifyCommand(a *app) *cobra.Command {
 	f := c.Flags()
 	f.StringVar(&o.owner, "owner", "", "fail unless this key owns the instance, or has signed the pack")
 	f.StringVar((*string)(&o.Require), "require", "", "fail unless the chain proves this protection: confidential or locked")
-	f.StringVar(&o.base, "base", "", "trust the firmware and kernel of this confidential base, a CID or a name (default: the bases that you have built or imported from files)")
+	f.StringVar(&o.base, "base", "",
+		"trust the firmware and kernel of this confidential base, a CID or a name (default: the bases that you have built or imported from files)")
 	f.StringVar(&o.From, "from", "", "take the pack from this CAR file or gateway's URL")
 	f.StringVar(&o.Rebuild.Source, "rebuild", "", "build the source in this folder, and compare the result with the pack")
 	f.StringVarP(&o.Rebuild.File, "file", "f", "", "with --rebuild: the Formfile or Dockerfile, if it has another name")

@@ -23,14 +23,17 @@ import (
 
 // addGrantFlags adds the flags that say which guests get the key of a confidential instance.
 func addGrantFlags(f *pflag.FlagSet, o *grant.Options) {
-	f.BoolFunc("allow-simulated", "confidential: also accept simulated processors, which leaves the instance UNPROTECTED for good; only for a new instance", func(text string) error {
-		allow, err := strconv.ParseBool(text)
-		o.Simulated = &allow
-		return err
-	})
-	f.Func("min-firmware", "confidential: the lowest `LEVELS` of a family of processors, as FAMILY=BOOT.TEE.SNP.MICROCODE; FAMILY- refuses it (repeatable)", o.AddFirmware)
+	f.BoolFunc("allow-simulated",
+		"confidential: also accept simulated processors, which leaves the instance UNPROTECTED for good; only for a new instance", func(text string) error {
+			allow, err := strconv.ParseBool(text)
+			o.Simulated = &allow
+			return err
+		})
+	f.Func("min-firmware",
+		"confidential: the lowest `LEVELS` of a family of processors, as FAMILY=BOOT.TEE.SNP.MICROCODE; FAMILY- refuses it (repeatable)", o.AddFirmware)
 	f.Func("chip", "confidential: accept only the processors with such an `ID`; ID- removes one (repeatable)", o.AddChip)
-	f.Func("plain-peer", "confidential: accept the ordinary instance `NAME` on the mesh, although its hosts can pose as it; NAME- removes one (repeatable)", o.AddPlainPeer)
+	f.Func("plain-peer",
+		"confidential: accept the ordinary instance `NAME` on the mesh, although its hosts can pose as it; NAME- removes one (repeatable)", o.AddPlainPeer)
 }
 
 // addConfidentialFlag adds --confidential to a command that has no build flags.
@@ -110,5 +113,6 @@ func (a *app) runKeySync(ctx context.Context, c *client.Client, i api.Instance, 
 	if err != nil {
 		return err
 	}
-	return a.answerChange(i, fmt.Sprintf("key given to %s; its replicas and %d of %d key keepers have it", phrase.Count(keys.Given, "guest"), keys.Holders, keys.Keepers))
+	return a.answerChange(i,
+		fmt.Sprintf("key given to %s; its replicas and %d of %d key keepers have it", phrase.Count(keys.Given, "guest"), keys.Holders, keys.Keepers))
 }

@@ -280,7 +280,9 @@ func meshTarget(i api.Instance, r api.Replica, h client.Ref) meshagent.Target {
 // dialReplica connects to a port of one replica, by the path that --via selects. With auto, it
 // probes the mesh and the replica's host at once, but makes only one connection to the guest: over
 // the mesh if that answers in time. byMesh reports which path it used.
-func (a *app) dialReplica(ctx context.Context, c *client.Client, i api.Instance, r api.Replica, h client.Ref, port int) (conn net.Conn, byMesh bool, err error) {
+func (a *app) dialReplica(
+	ctx context.Context, c *client.Client, i api.Instance, r api.Replica, h client.Ref, port int,
+) (conn net.Conn, byMesh bool, err error) {
 	stream := func() (net.Conn, bool, error) {
 		conn, err := c.Proxy(ctx, r.Node, api.ProxyRequest{Instance: i.ID, Slot: r.Slot, Port: port})
 		return conn, false, err

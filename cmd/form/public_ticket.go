@@ -46,7 +46,8 @@ func fetchTicket(ctx context.Context, address wellknown.Address, pinned *stmt.Ti
 	case failure != nil:
 		return nil, usererr.Errorf(api.ExitNotFound, "%s", failure.Text).Hint("%s", failure.Hint)
 	case pinned != nil && t.Network() != pinned.Network():
-		return nil, usererr.Errorf(api.ExitNotAllowed, "%s now has the ticket of another network (%s) than before (%s), and form does not follow it", address, t.Network().Short(), pinned.Network().Short()).
+		return nil, usererr.Errorf(api.ExitNotAllowed, "%s now has the ticket of another network (%s) than before (%s), and form does not follow it",
+			address, t.Network().Short(), pinned.Network().Short()).
 			Hint("if the network's founder has announced this, switch with: {form kit init --force --ticket %s}", address)
 	}
 	return &t, nil

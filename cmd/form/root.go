@@ -129,8 +129,10 @@ func addCommands(a *app, root *cobra.Command) {
 		newRollbackCommand, newRmCommand, newEnvCommand, newSecretCommand, newDomainCommand, newSiteCommand, newJobsCommand)
 	add("watch", "Watch instances:", newLsCommand, newStatusCommand, newLogsCommand, newInspectCommand, newExplainCommand, newURLsCommand,
 		newReleasesCommand, newEventsCommand, newNotifyCommand, newTopCommand, newWaitCommand, newUICommand, newUsageCommand, newVerifyCommand)
-	add("reach", "Connect to instances:", newExecCommand, newShellCommand, newSSHCommand, newCpCommand, newRunCommand, newSandboxCommand, newSSHConfigCommand, newProxyCommand, newForwardCommand)
-	add("data", "Keep and move data:", newBackupsCommand, newRestoreCommand, newCheckpointCommand, newCloneCommand, newDiskCommand, newMoveCommand, newTakeoverCommand)
+	add("reach", "Connect to instances:", newExecCommand, newShellCommand, newSSHCommand, newCpCommand,
+		newRunCommand, newSandboxCommand, newSSHConfigCommand, newProxyCommand, newForwardCommand)
+	add("data", "Keep and move data:", newBackupsCommand, newRestoreCommand,
+		newCheckpointCommand, newCloneCommand, newDiskCommand, newMoveCommand, newTakeoverCommand)
 	add("swarm", "Manage the swarm:", newNodeCommand, newMemberCommand, newNetCommand, newDoctorCommand, newSimCommand)
 	add("setup", "Set up:", newKitCommand, newKeyCommand, newMCPCommand, newConfigCommand, newVersionCommand)
 	root.SetHelpCommandGroupID("setup")

@@ -61,7 +61,8 @@ func (o loginOptions) target(text string) (t rootshell.Target, err error) {
 // laptop connects package servers to the kit and the terminal. server is for prompts.
 func (a *app) laptop(o loginOptions, server rootshell.Target) (l servers.Laptop, err error) {
 	if a.getenv("FORM_OWNER") != "" {
-		return l, usererr.Errorf(api.ExitNotAllowed, "a limited key cannot add, drain or remove nodes").Hint("use the owner's key: set --config or FORM_KEY_FILE, and unset FORM_OWNER")
+		return l, usererr.Errorf(api.ExitNotAllowed, "a limited key cannot add, drain or remove nodes").
+			Hint("use the owner's key: set --config or FORM_KEY_FILE, and unset FORM_OWNER")
 	}
 	password := ""
 	if o.sudoPasswordFile != "" {

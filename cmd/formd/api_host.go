@@ -27,7 +27,9 @@ func (d *formd) listEmulationWarnings() []string {
 	case warning == "" || d.cfg.Witness:
 		return nil
 	case accel == "tcg" && (d.terms.Accept.Any || d.terms.Accept.Public):
-		return []string{warning, "this node runs the apps of strangers, and QEMU promises no isolation without KVM; keep nothing else on this machine, or narrow --accept"}
+		return []string{
+			warning, "this node runs the apps of strangers, and QEMU promises no isolation without KVM; keep nothing else on this machine, or narrow --accept",
+		}
 	}
 	return []string{warning}
 }

@@ -14,7 +14,8 @@ import (
 // The service uses d.rec only once the node runs.
 func (d *formd) openCopies() (err error) {
 	d.copies, err = copies.New(copies.Config{
-		Self: d.id.NodeKey(), Dir: d.dataPath("copies"), Host: d.vms, VMs: d.vms, Speed: int64(d.cfg.CatchUpSpeed), OnEvent: d.recorder.RecordCopyEvent, Logger: d.log.With("part", "copies"),
+		Self: d.id.NodeKey(), Dir: d.dataPath("copies"), Host: d.vms, VMs: d.vms, Speed: int64(d.cfg.CatchUpSpeed),
+		OnEvent: d.recorder.RecordCopyEvent, Logger: d.log.With("part", "copies"),
 		Dial: d.streams.Dialer(copies.Proto), CheckpointsTouched: d.vms.CheckpointsTouched,
 		IsDead: func(node stmt.Key) bool {
 			_, dead := d.prober.Dead()[node]

@@ -113,7 +113,8 @@ Exit codes: 0 done, 1 failed, 2 usage or invalid configuration, 3 not found,
 	root.SetOut(stdout)
 	root.SetErr(stderr)
 	root.SetFlagErrorFunc(func(_ *cobra.Command, err error) error { return usageProblem(err) })
-	root.AddCommand(newRunCommand(stdout, stderr), newVMCommand(), newGuestsCommand(stdout, stderr), newBaseCommand(stdout), newConfigCommand(stdout), newKeyCommand(stdout, stderr), newStateCommand(stdout), newVersionCommand(stdout))
+	root.AddCommand(newRunCommand(stdout, stderr), newVMCommand(), newGuestsCommand(stdout, stderr), newBaseCommand(stdout),
+		newConfigCommand(stdout), newKeyCommand(stdout, stderr), newStateCommand(stdout), newVersionCommand(stdout))
 	tree.AddBuiltinCommands(root)
 	return root
 }

@@ -48,7 +48,8 @@ func (d *formd) buildNodeRecord() (crdt.Node, error) {
 		return n, err
 	}
 	if asked := uint64(d.cfg.Memory); n.Total.Memory > 0 && n.Total.Memory < asked {
-		d.warnAtStart(fmt.Sprintf("this node offers %s of memory instead of %s, because its host has no more; set memory to at most that", phrase.Bytes(n.Total.Memory), phrase.Bytes(asked)))
+		d.warnAtStart(fmt.Sprintf("this node offers %s of memory instead of %s, because its host has no more; set memory to at most that",
+			phrase.Bytes(n.Total.Memory), phrase.Bytes(asked)))
 	}
 	n.Operators, err = d.id.SignOperators(d.cfg.Operator)
 	return n, err

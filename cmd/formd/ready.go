@@ -89,7 +89,8 @@ func (d *formd) announceReady(ctx context.Context) error {
 		d.reportAlone()
 	}
 	if d.id.First && d.id.HasPublicTicket() && len(d.cfg.Operator) == 0 {
-		fmt.Fprintf(d.stderr, "formd: this node has joined a public network; to become its operator, run on this machine: form kit init, then form node operator %s\n", d.id.NodeKey())
+		fmt.Fprintf(d.stderr,
+			"formd: this node has joined a public network; to become its operator, run on this machine: form kit init, then form node operator %s\n", d.id.NodeKey())
 	}
 	if _, err := fmt.Fprintf(d.stdout, "ready peer=%s api=%s listen=%s members=%d\n",
 		d.id.NodeKey(), d.cfg.Socket(), strings.Join(d.node.Addrs(), ","), found); err != nil {

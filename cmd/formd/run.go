@@ -310,7 +310,8 @@ func (d *formd) openNetwork() (err error) {
 		Bootstrap: slices.Concat(d.cfg.Bootstrap, d.id.Bootstrap, membership.KnownAddrs(d.state.View(), d.id.NodeKey())),
 		Dir:       d.dataPath("p2p"), Blocks: d.store.Blocks(), Source: d.store.Source(), MayGet: d.mayGetBlock, MayDescribe: d.mayDescribe,
 		MDNS: !d.cfg.NoMDNS, Portmap: !d.cfg.NoPortmap, Admission: d.admission, Refused: d.membership.HandleRefusalProof, Logger: d.log.With("part", "p2p"),
-		Background: []string{reconcile.ProtoProbe}, Numerous: []string{copies.Proto}, Tunnels: []string{api.ProtoPublic, api.ProtoProxy, api.ProtoExec}, TunnelsPerPeer: d.visitors,
+		Background: []string{reconcile.ProtoProbe}, Numerous: []string{copies.Proto},
+		Tunnels: []string{api.ProtoPublic, api.ProtoProxy, api.ProtoExec}, TunnelsPerPeer: d.visitors,
 		Bulk: []string{copies.Proto, api.ProtoVolumes},
 	}
 	d.mesh, err = nodemesh.New(nodemesh.Config{Settings: d.cfg, Identity: d.id, ListenUDP: d.sim.listenUDP, Warn: d.warnAtStart, Logger: d.log})
@@ -395,7 +396,8 @@ func (d *formd) openReconciler() (err error) {
 		return err
 	}
 	d.leases, err = reconcile.NewLeases(reconcile.LeasesConfig{
-		Self: d.id.NodeKey(), Streams: d.streams, View: d.state.View, VMs: d.vms, Pause: d.vms.Pause, Dir: d.dataPath("leases"), Run: d.run, YieldedToTwin: d.state.YieldedToTwin(),
+		Self: d.id.NodeKey(), Streams: d.streams, View: d.state.View, VMs: d.vms, Pause: d.vms.Pause,
+		Dir: d.dataPath("leases"), Run: d.run, YieldedToTwin: d.state.YieldedToTwin(),
 		Ready: func() bool { return d.rec.Deciding() }, Logger: d.log.With("part", "leases"),
 	})
 	if err != nil {
@@ -433,12 +435,16 @@ func (d *formd) openReconciler() (err error) {
 		return err
 	}
 	d.rec, err = reconcile.New(reconcile.Config{
-		Self: d.id.NodeKey(), State: d.state, View: d.state.View, Loaded: d.state.View(), YieldedToTwin: d.state.YieldedToTwin(), Removed: d.membership.Removed(), Unserve: d.waitForIngressEnd, NeverAdmitted: d.membership.IsBarred, Content: privateStore{d.store, d.packAccess}, Keeper: publishingKeeper{d.store, d.catalogue}, VMs: d.vms, Liveness: d.prober, Vault: d.secrets, Variables: d.variables, HideReason: d.details.Hide, Leases: d.leases, Copies: d.copies,
+		Self: d.id.NodeKey(), State: d.state, View: d.state.View, Loaded: d.state.View(), YieldedToTwin: d.state.YieldedToTwin(),
+		Removed: d.membership.Removed(), Unserve: d.waitForIngressEnd, NeverAdmitted: d.membership.IsBarred, Content: privateStore{d.store, d.packAccess},
+		Keeper: publishingKeeper{d.store, d.catalogue}, VMs: d.vms, Liveness: d.prober, Vault: d.secrets,
+		Variables: d.variables, HideReason: d.details.Hide, Leases: d.leases, Copies: d.copies,
 		SetDeletedFunc: d.vms.SetDeletedFunc, AsideDisks: d.vms.AsideDisks, SetStandbyVMs: d.vms.SetStandbyVMs,
 		CheckpointPacks: d.packsForLater, RenameOutdatedDisks: d.vms.RenameOutdatedDisks, CutStopShort: d.vms.CutStopShort,
 		Accel: d.vms.Accel, MemoryShortage: d.vms.MemoryShortage, OpenExec: d.vms.OpenExec, Streams: d.streams, Confidential: confidential,
 		StartsBeside: d.bridgeConfig(d.id.Full().Prefix4) == nil, // on a bridge, both VMs would have one address
-		Dir:          d.dataPath("reconcile"), Node: d.record, Disk: d.disk.Bytes, Writes: d.isDiskWritable, Addrs: d.node.Addrs, Mesh: d.mesh.PublishedIdentity, GuestMesh: d.mesh.GuestMesh(), Accepts: d.terms.AcceptsInstancesOf,
+		Dir:          d.dataPath("reconcile"), Node: d.record, Disk: d.disk.Bytes, Writes: d.isDiskWritable,
+		Addrs: d.node.Addrs, Mesh: d.mesh.PublishedIdentity, GuestMesh: d.mesh.GuestMesh(), Accepts: d.terms.AcceptsInstancesOf,
 		Operators:   func() []byte { return d.terms.NamedOperators(d.record.Operators) },
 		AcceptLabel: d.terms.AcceptLabel, Refuses: d.terms.RefusalOf, Labels: d.changingLabels, TakeoverDelay: time.Duration(d.cfg.TakeoverDelay),
 		Hysteresis: planHysteresis(d.cfg), Woke: d.node.Recheck, CutOff: d.isCutOff, Synchronised: d.recorder.NoteSynchronised, Decided: d.recorder.RecordDecision,

@@ -60,7 +60,9 @@ func (d *formd) serve(ctx context.Context) error {
 		above.Go(func() error { d.disk.Run(workCtx, d.rec.Kick); return nil })
 	}
 	above.Go(func() error {
-		d.recorder.Watch(workCtx, events.Node{State: d.state, Prober: d.prober, Leases: d.leases, Deciding: d.rec.Deciding, Peers: d.node.Peers, Removed: d.membership.Removed()})
+		d.recorder.Watch(workCtx, events.Node{
+			State: d.state, Prober: d.prober, Leases: d.leases, Deciding: d.rec.Deciding, Peers: d.node.Peers, Removed: d.membership.Removed(),
+		})
 		return nil
 	})
 	above.Go(func() error { d.diskWatch.Run(workCtx); return nil })

@@ -69,7 +69,9 @@ func list[T comparable](name string, field func(*Spec) *[]T, read func([]byte) (
 }
 
 // entries are the keys of a map. Each entry is one, even if its value is empty.
-func entries[K cmp.Ordered, V any](prefix string, field func(*Spec) *map[K]V, readKey func(string) (K, bool), read func([]byte) (V, error), isValid func(K, V) bool) key {
+func entries[K cmp.Ordered, V any](
+	prefix string, field func(*Spec) *map[K]V, readKey func(string) (K, bool), read func([]byte) (V, error), isValid func(K, V) bool,
+) key {
 	return key{
 		name: prefix,
 		read: func(s *Spec, entry string, raw []byte) bool {

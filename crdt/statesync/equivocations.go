@@ -42,7 +42,8 @@ func (e *equivocations) add(x crdt.Equivocation, now time.Time) (first bool) {
 func (r *Replica) collectEquivocations() {
 	for _, x := range r.state.TakeEquivocations() {
 		if r.equivocations.add(x, r.cfg.Now()) {
-			r.cfg.Logger.Warn("equivocation: a key has signed two different statements with the same epoch and seq", "author", x.Author, "kind", string(x.Kind), "epoch", x.Epoch, "seq", x.Seq)
+			r.cfg.Logger.Warn("equivocation: a key has signed two different statements with the same epoch and seq",
+				"author", x.Author, "kind", string(x.Kind), "epoch", x.Epoch, "seq", x.Seq)
 		}
 	}
 }

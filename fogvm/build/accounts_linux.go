@@ -152,7 +152,10 @@ func (b *builder) checkScopes(img accounts) error {
 	for _, v := range b.File.Env {
 		name, ok := strings.CutPrefix(v.Scope, "user:")
 		if ok && !slices.Contains(users, name) {
-			errs = append(errs, &ContextError{b.File.Source, v.Pos, fmt.Sprintf("--scope=%s: neither the image nor a USER of the Formfile has the name %s%s", v.Scope, name, formfile.DidYouMean(name, users))})
+			errs = append(errs, &ContextError{
+				b.File.Source, v.Pos,
+				fmt.Sprintf("--scope=%s: neither the image nor a USER of the Formfile has the name %s%s", v.Scope, name, formfile.DidYouMean(name, users)),
+			})
 		}
 	}
 	return joinErrors(errs)
@@ -209,7 +212,8 @@ func (b *builder) finalizeUsers() error {
 		}
 		a := final.Users[u.Username]
 		if before, ok := b.pinned[u.Username]; ok && before != a {
-			return refuse("a step gave user %s the IDs %d:%d after files were created for %d:%d: create the user in an earlier step, or not at all", u.Username, a.UID, a.GID, before.UID, before.GID)
+			return refuse("a step gave user %s the IDs %d:%d after files were created for %d:%d: create the user in an earlier step, or not at all",
+				u.Username, a.UID, a.GID, before.UID, before.GID)
 		}
 		if _, there := img.Users[u.Username]; there {
 			continue

@@ -47,7 +47,9 @@ type ChangedFiles struct {
 }
 
 // accountFiles are the files whose lines begin with an account name.
-var accountFiles = []string{"etc/passwd", "etc/shadow", "etc/group", "etc/gshadow", "etc/passwd-", "etc/shadow-", "etc/group-", "etc/gshadow-", "etc/subuid", "etc/subgid"}
+var accountFiles = []string{
+	"etc/passwd", "etc/shadow", "etc/group", "etc/gshadow", "etc/passwd-", "etc/shadow-", "etc/group-", "etc/gshadow-", "etc/subuid", "etc/subgid",
+}
 
 // Summarize summarises the changes without writing a layer.
 func (c Changes) Summarize(changes io.Reader) (ChangedFiles, error) {

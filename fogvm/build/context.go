@@ -323,7 +323,8 @@ func (c *buildContext) warnIfSavedLink(name string, size int64, text string) {
 		return
 	}
 	if _, err := c.root.Lstat(path.Join(path.Dir(name), text)); err == nil {
-		c.addWarning("%s looks like a link to %s that was saved as a text file, so its target is missing there in the pack: make it a link again, and COPY both", name, text)
+		c.addWarning("%s looks like a link to %s that was saved as a text file, so its target is missing there in the pack: make it a link again, and COPY both",
+			name, text)
 	}
 }
 

@@ -23,7 +23,9 @@ import (
 func openDockerContext(o ImageOptions) (*buildContext, error) {
 	c := &buildContext{warned: map[string]bool{}, ignore: ignoreRules(nil), ignoreName: dockerIgnoreFile}
 	dir := o.Context
-	names := []string{o.Dockerfile + dockerIgnoreFile, filepath.Join(dir, dockerIgnoreFile), filepath.Join(dir, ".containerignore"), filepath.Join(dir, ignoreFile)}
+	names := []string{
+		o.Dockerfile + dockerIgnoreFile, filepath.Join(dir, dockerIgnoreFile), filepath.Join(dir, ".containerignore"), filepath.Join(dir, ignoreFile),
+	}
 	if o.IgnoredBy != "" {
 		names, c.ignoreName = nil, o.IgnoredBy
 	}

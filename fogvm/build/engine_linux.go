@@ -45,7 +45,9 @@ func Execute(ctx context.Context, opts Options) (_ *Built, err error) {
 		return nil, err
 	}
 	defer closeWith(w.close, &err)
-	b := &builder{Options: opts, sources: newSources(w, bctx, opts.Store, opts.Secrets), plan: planSteps(opts.File), pinned: map[string]account{}, source: newSourceHash()}
+	b := &builder{
+		Options: opts, sources: newSources(w, bctx, opts.Store, opts.Secrets), plan: planSteps(opts.File), pinned: map[string]account{}, source: newSourceHash(),
+	}
 	if err := b.openBase(ctx, base); err != nil {
 		return nil, err
 	}
@@ -343,7 +345,8 @@ func (b *builder) isIntact(ctx context.Context, c *cachedStep) (bool, error) {
 	if err != nil {
 		return false, err
 	}
-	rep, err := b.ws.spawn.runHelper(ctx, helperCall{req: request{Mode: modePack, Stack: b.stackIn(dir), Pack: &packRequest{Uppers: []string{c.upperDir()}, Started: c.Started}}})
+	rep, err := b.ws.spawn.runHelper(ctx,
+		helperCall{req: request{Mode: modePack, Stack: b.stackIn(dir), Pack: &packRequest{Uppers: []string{c.upperDir()}, Started: c.Started}}})
 	if err != nil || rep.Digest != c.Digest {
 		if err == nil {
 			b.Logger.Warn("a cached step is damaged and runs again", "step", c.Text)

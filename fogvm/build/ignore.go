@@ -62,7 +62,9 @@ func parseIgnore(src string) (ignoreRules, error) {
 		re, bad, err := globRegexp(line, anchored)
 		if err != nil {
 			at := strings.Index(written, line) + bad
-			return nil, &ContextError{ignoreFile, formfile.Pos{Line: i + 1, Col: 1 + utf8.RuneCountInString(written[:at])}, fmt.Sprintf("malformed pattern %q: %v", line, err)}
+			return nil, &ContextError{
+				ignoreFile, formfile.Pos{Line: i + 1, Col: 1 + utf8.RuneCountInString(written[:at])}, fmt.Sprintf("malformed pattern %q: %v", line, err),
+			}
 		}
 		r.re = re
 		if rules = append(rules, r); len(rules) > maxIgnoreRules {

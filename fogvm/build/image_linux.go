@@ -271,7 +271,9 @@ func (b *imageBuilder) storeLayer(ctx context.Context, step *cachedStep, parent 
 		return err
 	}
 	file := filepath.Join(dir, "layer.squashfs")
-	if _, err := b.packChanges(ctx, parent, &packRequest{Uppers: uppers, Image: file, Started: step.Started, Latest: layerTime(len(parent.steps), digest)}); err != nil {
+	if _, err := b.packChanges(ctx, parent, &packRequest{
+		Uppers: uppers, Image: file, Started: step.Started, Latest: layerTime(len(parent.steps), digest),
+	}); err != nil {
 		return err
 	}
 	layer, err := b.Store.AddImage(ctx, file, "layer", "squashfs")

@@ -149,7 +149,8 @@ func (b *builder) recordInstall(s *plannedStep, c *cachedStep) {
 	case c.Install == nil:
 		b.unlocked = true
 		why := cmp.Or(c.Unlockable, "an older form has cached this INSTALL; --no-cache takes the newest ones and locks them")
-		b.warnings = append(b.warnings, fmt.Sprintf("%s:%d:%d: warning: the packages are not locked, because %s", b.File.Source, s.step.Pos.Line, s.step.Pos.Col, why))
+		b.warnings = append(b.warnings,
+			fmt.Sprintf("%s:%d:%d: warning: the packages are not locked, because %s", b.File.Source, s.step.Pos.Line, s.step.Pos.Col, why))
 	case s.locked != nil && s.fitsLock(c):
 		b.installs = append(b.installs, *s.locked) // with the day of the lock, not of the cache
 	default:

@@ -320,7 +320,9 @@ func runOne(argv, env []string, dir string, stdout *os.File, who *syscall.Creden
 		return 0, err
 	}
 	defer null.Close()
-	pid, err := syscall.ForkExec(path, argv, &syscall.ProcAttr{Dir: dir, Env: env, Files: []uintptr{null.Fd(), stdout.Fd(), 2}, Sys: &syscall.SysProcAttr{Credential: who}})
+	pid, err := syscall.ForkExec(path, argv, &syscall.ProcAttr{
+		Dir: dir, Env: env, Files: []uintptr{null.Fd(), stdout.Fd(), 2}, Sys: &syscall.SysProcAttr{Credential: who},
+	})
 	if errors.Is(err, fs.ErrNotExist) && unix.Access(path, unix.F_OK) == nil {
 		err = errors.New("its interpreter is not in the image; a script may have Windows line endings, and a program may need another C library")
 	}

@@ -53,7 +53,10 @@ func (c *buildContext) selectFiles(ctx context.Context, pattern string, use cont
 	if shipped {
 		c.warnIfLarge(&formfile.Copy{Sources: []string{path.Clean(pattern)}}, &copySet{entries: entries})
 	}
-	return &tree{id: key.hexSum(), content: content.h.Sum(nil), capabilities: capabilities, fill: func(ctx context.Context, dir string) error { return c.writeSnapshot(ctx, dir, entries) }}, nil
+	return &tree{
+		id: key.hexSum(), content: content.h.Sum(nil), capabilities: capabilities,
+		fill: func(ctx context.Context, dir string) error { return c.writeSnapshot(ctx, dir, entries) },
+	}, nil
 }
 
 const capabilityAttribute = "security.capability"

@@ -225,7 +225,8 @@ func (g idMapGate) open(ctx context.Context, s *spawner, pid int) error {
 		sub  idRange
 	}{{"newuidmap", os.Getuid(), s.uids}, {"newgidmap", os.Getgid(), s.gids}}
 	for _, m := range maps {
-		out, err := exec.CommandContext(ctx, m.tool, strconv.Itoa(pid), "0", strconv.Itoa(m.own), "1", "1", strconv.Itoa(m.sub.start), strconv.Itoa(m.sub.count)).CombinedOutput()
+		out, err := exec.CommandContext(ctx, m.tool, strconv.Itoa(pid), "0", strconv.Itoa(m.own), "1", "1", strconv.Itoa(m.sub.start), strconv.Itoa(m.sub.count)).
+			CombinedOutput()
 		if err != nil {
 			return fmt.Errorf("%w: %s: %w: %s", ErrUnsupported, m.tool, err, lastLine(out))
 		}

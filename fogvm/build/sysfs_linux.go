@@ -12,7 +12,9 @@ import (
 const sysFlags = unix.MS_RDONLY | unix.MS_NOSUID | unix.MS_NODEV | unix.MS_NOEXEC
 
 // hiddenInSys are the folders of /sys that reveal the host's firmware, or what its processes do.
-var hiddenInSys = []string{"firmware", "devices/virtual/dmi", "devices/virtual/powercap", "kernel/debug", "kernel/tracing", "kernel/security", "fs/bpf", "fs/pstore"}
+var hiddenInSys = []string{
+	"firmware", "devices/virtual/dmi", "devices/virtual/powercap", "kernel/debug", "kernel/tracing", "kernel/security", "fs/bpf", "fs/pstore",
+}
 
 // mountSys mounts a read-only /sys, where programs count processors and read their limits. A user
 // namespace that shares the host's network may not mount sysfs, and binds the host's instead.

@@ -43,7 +43,8 @@ func (b *backlog) look(links []disklog.Link) (text string) {
 		return ""
 	}
 	if !b.since.IsZero() && sent > b.sent && 3*b.behind > 2*b.looks {
-		text = fmt.Sprintf("this node's uplink, or the standbys' links and disks, take only %.0f Mbit/s for all its copies", float64(sent-b.sent)*8/1e6/passed.Seconds())
+		text = fmt.Sprintf("this node's uplink, or the standbys' links and disks, take only %.0f Mbit/s for all its copies",
+			float64(sent-b.sent)*8/1e6/passed.Seconds())
 	}
 	*b = backlog{since: time.Now(), sent: sent}
 	return text

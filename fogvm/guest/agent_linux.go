@@ -91,7 +91,8 @@ type agent struct {
 
 func newAgent(log *slog.Logger, mesh Mesh) *agent {
 	a := &agent{
-		log: log, mesh: mesh, volumes: volumes{home: volumesHome, root: "/", log: log}, procs: process.NewReaper(), output: applog.NewBuffer(guestwire.LogBufferBytes),
+		log: log, mesh: mesh, volumes: volumes{home: volumesHome, root: "/", log: log},
+		procs: process.NewReaper(), output: applog.NewBuffer(guestwire.LogBufferBytes),
 		statuses: make(chan guestwire.Status, 1), power: make(chan guestwire.Power, 1), headroom: make(chan int64, 1), grace: 10 * time.Second,
 		ready: make(chan struct{}, 1), firstReady: make(chan time.Time, 1),
 		keys:    &login.Keyring{Write: applyKeys},

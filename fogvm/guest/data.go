@@ -24,7 +24,8 @@ func describeConflict(d run.Data, s run.Seed, c seed.Conflict) string {
 	case seed.Resurrected:
 		return fmt.Sprintf("%q was changed locally and deleted by the service, so it is back at %q", local, inside(c.Path))
 	}
-	return fmt.Sprintf("conflict: %q was changed locally and by the service; the service's version stays at %q, and the other is at %q", local, inside(c.Path), inside(c.Copy))
+	return fmt.Sprintf("conflict: %q was changed locally and by the service; the service's version stays at %q, and the other is at %q",
+		local, inside(c.Path), inside(c.Copy))
 }
 
 // findMountPath returns the path at which the app sees a whole volume, or else the volume's own path.

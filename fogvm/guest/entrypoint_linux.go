@@ -212,7 +212,8 @@ func (a *agent) runCheck(ctx context.Context, cmd process.Command) error {
 	case err != nil:
 		return fmt.Errorf("health check: %w", err)
 	case code != 0:
-		return errors.New(strings.TrimSuffix(fmt.Sprintf("health check exited with code %d: %s", code, applog.Summarize(a.secrets.MaskSecrets(output), guestwire.MaxReason/2)), ": "))
+		return errors.New(strings.TrimSuffix(fmt.Sprintf("health check exited with code %d: %s",
+			code, applog.Summarize(a.secrets.MaskSecrets(output), guestwire.MaxReason/2)), ": "))
 	}
 	return nil
 }

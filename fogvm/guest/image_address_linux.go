@@ -32,7 +32,9 @@ type hostAddress struct {
 func (a *agent) joinMeshFirst(cfg guestwire.Config) {
 	LoadModules(toolboxRoot, "wireguard")
 	a.joinMesh(cfg)
-	a.address.Store(&hostAddress{name: kernelHostname(cfg.Hostname), extra: cfg.Hosts, reserved: netip.PrefixFrom(cfg.Mesh.Full().Prefix4.Addr(), 24), relays: portRelays{}})
+	a.address.Store(&hostAddress{
+		name: kernelHostname(cfg.Hostname), extra: cfg.Hosts, reserved: netip.PrefixFrom(cfg.Mesh.Full().Prefix4.Addr(), 24), relays: portRelays{},
+	})
 	a.syncAddress()
 }
 

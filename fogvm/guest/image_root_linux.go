@@ -97,7 +97,8 @@ func makeMountPoints(root string, names ...string) error {
 }
 
 func mountToolbox(layers []string, agent string) error {
-	if err := errors.Join(mountReadOnly(layers, newRoot+toolboxRoot), os.WriteFile(newRoot+agentBinary, nil, 0o755), os.Mkdir(newRoot+toolsDir, 0o755)); err != nil {
+	if err := errors.Join(mountReadOnly(layers, newRoot+toolboxRoot),
+		os.WriteFile(newRoot+agentBinary, nil, 0o755), os.Mkdir(newRoot+toolsDir, 0o755)); err != nil {
 		return err
 	}
 	if err := unix.Mount(agent, newRoot+agentBinary, "", unix.MS_BIND, ""); err != nil {

@@ -25,7 +25,9 @@ func connectIPv6(nic netlink.Link) error {
 	if err != nil {
 		return err
 	}
-	if err := netlink.NeighSet(&netlink.Neigh{LinkIndex: nic.Attrs().Index, State: netlink.NUD_PERMANENT, IP: gateway6.AsSlice(), HardwareAddr: card}); err != nil {
+	if err := netlink.NeighSet(&netlink.Neigh{
+		LinkIndex: nic.Attrs().Index, State: netlink.NUD_PERMANENT, IP: gateway6.AsSlice(), HardwareAddr: card,
+	}); err != nil {
 		return fmt.Errorf("add the IPv6 gateway: %w", err)
 	}
 	return routeIPv6("eth0", netip.MustParseAddr(guestwire.Address6), gateway6, netip.MustParsePrefix("::/0"))

@@ -71,7 +71,9 @@ func (a *agent) startServiceGroup(cfg guestwire.Config) error {
 	if err != nil {
 		return err
 	}
-	g := &serviceGroup{vm: a, refusesConflicts: cfg.RefusesConflicts, prepared: make(chan struct{}), changed: make(chan struct{}), release: fmt.Sprintf("%x", sha256.Sum256(text))}
+	g := &serviceGroup{
+		vm: a, refusesConflicts: cfg.RefusesConflicts, prepared: make(chan struct{}), changed: make(chan struct{}), release: fmt.Sprintf("%x", sha256.Sum256(text)),
+	}
 	if variables, err := guestwire.BundledVariables(a.secrets.ListAll()); err == nil {
 		sum := sha256.Sum256(fmt.Append(nil, variables))
 		g.release += fmt.Sprintf(" %x", sum[:2]) // too short to confirm a guessed password

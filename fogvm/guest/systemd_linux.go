@@ -233,7 +233,9 @@ func (s *systemd) awaitServices(ctx context.Context) error {
 
 // runSystemctl returns a non-zero exit code without an error, since the code may be the answer.
 func (s *systemd) runSystemctl(ctx context.Context, args ...string) (output string, code int, err error) {
-	return s.procs.RunForOutput(ctx, process.Command{Argv: append([]string{"systemctl"}, args...), Env: []string{"PATH=" + login.DefaultPath, "LANG=C.UTF-8"}, Dir: "/"})
+	return s.procs.RunForOutput(ctx, process.Command{
+		Argv: append([]string{"systemctl"}, args...), Env: []string{"PATH=" + login.DefaultPath, "LANG=C.UTF-8"}, Dir: "/",
+	})
 }
 
 const unitPollInterval = 30 * time.Second
@@ -281,7 +283,9 @@ type appUnit struct {
 }
 
 func newAppUnit(log *slog.Logger) *appUnit {
-	return &appUnit{dir: filepath.Dir(unitfiles.AgentFile), group: &process.Cgroup{Dir: filepath.Join(unitGroups, unitfiles.EntrypointUnit, "app")}, out: &journal{}, log: log}
+	return &appUnit{
+		dir: filepath.Dir(unitfiles.AgentFile), group: &process.Cgroup{Dir: filepath.Join(unitGroups, unitfiles.EntrypointUnit, "app")}, out: &journal{}, log: log,
+	}
 }
 
 func (u *appUnit) placeholderPID() int {

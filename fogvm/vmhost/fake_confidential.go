@@ -182,7 +182,9 @@ func (g *fakeGate) serve(req shimwire.Request, c net.Conn) bool {
 			_ = custody.WriteMessage(c, g.custody.Handle(call)) // the host may be gone
 		}
 	case req.Op == shimwire.OpOwner && u != nil:
-		server := ownerstream.Server{Identity: u.Key.Identity(), Instance: u.Launch.Instance, Slot: u.Launch.Slot, Locked: u.IsLocked(), View: g.custody.View, Open: g.openForOwner}
+		server := ownerstream.Server{
+			Identity: u.Key.Identity(), Instance: u.Launch.Instance, Slot: u.Launch.Slot, Locked: u.IsLocked(), View: g.custody.View, Open: g.openForOwner,
+		}
 		_ = server.Serve(g.running, c) // the client has been told
 	case req.Op == shimwire.OpOwner: // without the key, it cannot prove who it is
 	case req.Op == shimwire.OpExec:

@@ -102,7 +102,8 @@ func (v *fakeVM) AdoptRunDir(rule copyrules.Rule) error {
 		return err
 	}
 	v.f.register(v.dir, v)
-	return errors.Join(v.reportWritten(false), writeFakeLog(v.dir, v.vm, ""), durable.WriteJSON(filepath.Join(v.dir, rundir.SpecFile), vmspec.Spec{VM: v.vm, Rule: &rule}))
+	return errors.Join(v.reportWritten(false), writeFakeLog(v.dir, v.vm, ""),
+		durable.WriteJSON(filepath.Join(v.dir, rundir.SpecFile), vmspec.Spec{VM: v.vm, Rule: &rule}))
 }
 
 func (v *fakeVM) Resume(guest json.RawMessage) (err error) {

@@ -47,7 +47,9 @@ func (w *worker) growOnline(ctx context.Context, want vmspec.VM) bool {
 
 func (w *worker) growDisks(ctx context.Context, want vmspec.VM) error {
 	want.DiskBytes, want.VolumeBytes = max(want.DiskBytes, w.have.VM.DiskBytes), max(want.VolumeBytes, w.have.VM.VolumeBytes)
-	if err := w.currentVM().call(ctx, shimwire.Request{Op: shimwire.OpGrow, Grow: shimwire.Growth{DiskBytes: want.DiskBytes, VolumeBytes: want.VolumeBytes, Restart: want.Restart}}); err != nil {
+	if err := w.currentVM().call(ctx, shimwire.Request{
+		Op: shimwire.OpGrow, Grow: shimwire.Growth{DiskBytes: want.DiskBytes, VolumeBytes: want.VolumeBytes, Restart: want.Restart},
+	}); err != nil {
 		return err
 	}
 	if want.VolumeBytes > 0 {

@@ -150,7 +150,8 @@ func (w *worker) stopForMemory(ctx context.Context, calls *sync.WaitGroup, o pre
 		return
 	}
 	if w.starved == "" {
-		w.starved = fmt.Sprintf("its host ran out of memory: it used %d MiB, and has reserved %d MiB; set mem_limit to reserve more", o.Stop.Resident>>20, o.Stop.Reserved>>20)
+		w.starved = fmt.Sprintf("its host ran out of memory: it used %d MiB, and has reserved %d MiB; set mem_limit to reserve more",
+			o.Stop.Resident>>20, o.Stop.Reserved>>20)
 	}
 	calls.Go(func() {
 		if err := inst.call(ctx, shimwire.Request{Op: shimwire.OpStop, Force: o.Kill}); err != nil && !errors.Is(err, ErrNotRunning) && ctx.Err() == nil {

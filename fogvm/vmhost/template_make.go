@@ -102,7 +102,9 @@ func (q *qemuHypervisor) fillTemplate(ctx context.Context, r templates.Recipe, t
 
 // superviseTemplateShim returns when a shim has saved the devices of qemu into t, or has failed. It calls
 // onBoot when the guest's agent has answered. name identifies the shim in its arguments.
-func (q *qemuHypervisor) superviseTemplateShim(ctx context.Context, name string, task keeperwire.TemplateTask, qemu launch.Child, t *templates.Template, group *cgroup.Group, onBoot func()) error {
+func (q *qemuHypervisor) superviseTemplateShim(
+	ctx context.Context, name string, task keeperwire.TemplateTask, qemu launch.Child, t *templates.Template, group *cgroup.Group, onBoot func(),
+) error {
 	task.Sockets = len(qemu.Sockets)
 	input, err := json.Marshal(task)
 	if err != nil {

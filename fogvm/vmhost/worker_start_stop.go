@@ -85,7 +85,9 @@ func (w *worker) startVM(ctx context.Context, want vmspec.VM) error {
 }
 
 func startOf(vm vmspec.VM, owner string) disks.Start {
-	return disks.Start{ID: vm.ID, Owner: owner, Hostname: vm.Guest.Hostname, Pack: vm.Pack, Incarnation: vm.Incarnation, StartID: disks.StartID(vm.Incarnation, vm.Restart)}
+	return disks.Start{
+		ID: vm.ID, Owner: owner, Hostname: vm.Guest.Hostname, Pack: vm.Pack, Incarnation: vm.Incarnation, StartID: disks.StartID(vm.Incarnation, vm.Restart),
+	}
 }
 
 // findDisk clears a run directory without a definition, and restores any set-aside disk.

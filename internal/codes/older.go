@@ -48,7 +48,12 @@ var phrases = []struct {
 	{NodeDraining, []string{"this node drains: ", "this node is draining"}},
 	{NodeSilent, []string{"its node does not answer", "which has its volumes and does not answer"}},
 	{Unconfirmed, []string{"its node has restarted, ", "its node answers again, "}},
-	{Released, []string{"^surplus: ", "^not ready on this node; ", "^this node runs another replica", "^this node may not run it", "^scaled down", "^the instance was deleted", "^its owner was taken out"}},
+	{
+		Released, []string{
+			"^surplus: ", "^not ready on this node; ", "^this node runs another replica",
+			"^this node may not run it", "^scaled down", "^the instance was deleted", "^its owner was taken out",
+		},
+	},
 	{NoMajority, []string{"^sees ", "^this side of the partition "}},
 	{Unsupported, []string{"^it needs what this version", "^partition contract ", ", allowed are "}},
 	{NoMemory, []string{"MiB of memory, needs ", "'s memory is taken"}},

@@ -113,7 +113,8 @@ func (e *Exchange) Run(ctx context.Context) error {
 	if e.cfg.Router != nil {
 		find = e.cfg.Router
 	}
-	bs := bitswap.New(ctx, bsn, find, e.cfg.Blocks, append(bitswapOptions(), bitswap.WithTracer(bitswapTracer{e.cfg.Broke}), bitswap.WithPeerBlockRequestFilter(e.cfg.MayGet))...)
+	bs := bitswap.New(ctx, bsn, find, e.cfg.Blocks,
+		append(bitswapOptions(), bitswap.WithTracer(bitswapTracer{e.cfg.Broke}), bitswap.WithPeerBlockRequestFilter(e.cfg.MayGet))...)
 	defer bsn.Stop()
 	defer func() {
 		for _, p := range bitswapProtocols(e.cfg.Network) {

@@ -72,7 +72,10 @@ func newAttacker(t stmt.Ticket, as role, p attackInputs) (*attacker, error) {
 		}
 		key = ed25519.NewKeyFromSeed(seed)
 	}
-	l := &attacker{ticket: t, net: t.Network(), key: key, owner: newKey(), self: stmt.KeyOf(key), inputs: p, began: time.Now(), gossip: map[peer.ID]network.Stream{}, serve: map[peer.ID]func(network.Stream){}}
+	l := &attacker{
+		ticket: t, net: t.Network(), key: key, owner: newKey(), self: stmt.KeyOf(key), inputs: p,
+		began: time.Now(), gossip: map[peer.ID]network.Stream{}, serve: map[peer.ID]func(network.Stream){},
+	}
 	l.hello = l.clientHello(as)
 	if as < asClient {
 		b, err := l.makeHello(as)

@@ -47,15 +47,26 @@ var stateAttacks = []attack{
 	{name: "session-without-end", role: asEternal, reason: "authority"},
 	{name: "no-device", role: asDevice, reason: "stranger"},
 
-	{name: "forged", reason: "signature", offence: true, execute: repeatStatement(func(l *attacker, i int) []byte { return corruptSignature(l.nodeRecord(1, i)) })},
+	{
+		name: "forged", reason: "signature", offence: true, execute: repeatStatement(func(l *attacker, i int) []byte { return corruptSignature(l.nodeRecord(1, i)) }),
+	},
 	{name: "anothers-register", reason: "signature", offence: true, execute: anothersRegister},
 	{name: "other-network", reason: "network", offence: true, execute: repeatStatement(func(l *attacker, i int) []byte {
 		return l.signStatement(stmt.Statement{Kind: stmt.KindNode, Network: stmt.NewNetworkID("elsewhere", l.ticket.Root), Seq: uint64(i), Body: emptyBody})
 	})},
-	{name: "large-statement", reason: "size", offence: true, execute: repeatStatement(func(_ *attacker, i int) []byte { return bytes.Repeat([]byte{byte(i)}, stmt.MaxStatement+1) })},
-	{name: "large-message", reason: "size", offence: true, execute: repeatMessage(func(_ *attacker, i int) []byte { return bytes.Repeat([]byte{byte(i)}, 64<<10+1) })},
+	{
+		name: "large-statement", reason: "size", offence: true,
+		execute: repeatStatement(func(_ *attacker, i int) []byte { return bytes.Repeat([]byte{byte(i)}, stmt.MaxStatement+1) }),
+	},
+	{
+		name: "large-message", reason: "size", offence: true,
+		execute: repeatMessage(func(_ *attacker, i int) []byte { return bytes.Repeat([]byte{byte(i)}, 64<<10+1) }),
+	},
 	{name: "deflated", reason: "shape", offence: true, execute: repeatStatement(compressionBomb)},
-	{name: "nested", reason: "shape", offence: true, execute: repeatStatement(func(_ *attacker, i int) []byte { return append(bytes.Repeat([]byte{0x81}, 4000), byte(i)) })},
+	{
+		name: "nested", reason: "shape", offence: true,
+		execute: repeatStatement(func(_ *attacker, i int) []byte { return append(bytes.Repeat([]byte{0x81}, 4000), byte(i)) }),
+	},
 	{name: "not-canonical", reason: "shape", offence: true, execute: repeatMessage(notCanonical)},
 	{name: "no-message", reason: "shape", offence: true, execute: repeatMessage(func(_ *attacker, i int) []byte { return []byte{0x80, byte(i)} })},
 	{name: "self-made-root", reason: "authority", execute: repeatStatement(selfMadeRoot)},
@@ -154,7 +165,8 @@ func selfMadeRoot(l *attacker, i int) []byte {
 // sendMaxValues sends the attacker's own statements with the highest possible numbers.
 func sendMaxValues(ctx context.Context, l *attacker, _ int, to peer.ID) int {
 	body := must(stmt.Marshal(map[string]any{"version": "hostile", "mem": uint64(math.MaxUint64), "disk": uint64(math.MaxUint64), "cpus": math.MaxInt64}))
-	if l.publishStatements(ctx, to, l.signStatement(stmt.Statement{Kind: stmt.KindNode, Epoch: math.MaxUint64, Seq: math.MaxUint64, Time: stmt.MaxTime, Body: body})) != nil {
+	if l.publishStatements(ctx, to,
+		l.signStatement(stmt.Statement{Kind: stmt.KindNode, Epoch: math.MaxUint64, Seq: math.MaxUint64, Time: stmt.MaxTime, Body: body})) != nil {
 		return 0
 	}
 	claims := l.bogusClaims(math.MaxUint64, 16)

@@ -25,7 +25,10 @@ var blockAttacks = []attack{
 	{name: "bulk-no-operation", reason: "blocks", offence: true, execute: repeatStream("bulk/1", bulkRequest(99, nil))},
 	{name: "bulk-length", reason: "blocks", offence: true, execute: repeatStream("bulk/1", binary.BigEndian.AppendUint32([]byte{1}, math.MaxUint32))},
 	{name: "bulk-no-cid", reason: "blocks", offence: true, execute: repeatStream("bulk/1", bulkRequest(1, nil))},
-	{name: "bulk-many-leaves", reason: "blocks", offence: true, execute: repeatStream("bulk/1", bulkRequest(3, append(encodeCID(randomCID()), bytes.Repeat([]byte{0x7f}, 8)...)))},
+	{
+		name: "bulk-many-leaves", reason: "blocks", offence: true,
+		execute: repeatStream("bulk/1", bulkRequest(3, append(encodeCID(randomCID()), bytes.Repeat([]byte{0x7f}, 8)...))),
+	},
 	{name: "bulk-many-entries", reason: "blocks", offence: true, execute: repeatStream("bulk/1", bulkRequest(2, []byte{0xff, 0xff}))},
 	{name: "bulk-identity", execute: bulkIdentity},
 	{name: "bulk-trickle", reason: "rate", execute: leaveUnfinished("bulk/1", 64, []byte{1, 0}, time.Second)},

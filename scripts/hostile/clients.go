@@ -18,11 +18,20 @@ import (
 // clientAttacks target the HTTP API and the streams to guests, as an admitted owner.
 var clientAttacks = []attack{
 	{name: "http-slow-headers", idle: true, role: asClient, reason: "time", execute: slowRequests("GET /v1/health HTTP/1.1\r\nHost: x\r\nX: ")},
-	{name: "http-slow-body", idle: true, role: asClient, reason: "time", execute: slowRequests("POST /v1/statements HTTP/1.1\r\nHost: x\r\nContent-Length: 1000000\r\n\r\n")},
+	{
+		name: "http-slow-body", idle: true, role: asClient, reason: "time",
+		execute: slowRequests("POST /v1/statements HTTP/1.1\r\nHost: x\r\nContent-Length: 1000000\r\n\r\n"),
+	},
 	{name: "http-large-headers", role: asClient, reason: "shape", execute: expectStatus(http.StatusRequestHeaderFieldsTooLarge,
 		"GET /v1/health HTTP/1.1\r\nHost: x\r\nX: "+strings.Repeat("x", 1<<20)+"\r\n\r\n")},
-	{name: "http-large-body", role: asClient, reason: "size", execute: expectStatus(http.StatusRequestEntityTooLarge, rawPost("/v1/statements", `{"statements":["`+strings.Repeat("A", 4<<20)+`"]}`))},
-	{name: "http-nested", role: asClient, reason: "shape", execute: expectStatus(http.StatusBadRequest, rawPost("/v1/statements", `{"statements":`+strings.Repeat("[", 900_000)))},
+	{
+		name: "http-large-body", role: asClient, reason: "size",
+		execute: expectStatus(http.StatusRequestEntityTooLarge, rawPost("/v1/statements", `{"statements":["`+strings.Repeat("A", 4<<20)+`"]}`)),
+	},
+	{
+		name: "http-nested", role: asClient, reason: "shape",
+		execute: expectStatus(http.StatusBadRequest, rawPost("/v1/statements", `{"statements":`+strings.Repeat("[", 900_000))),
+	},
 	{name: "http-no-http", role: asClient, reason: "shape", execute: expectStatus(http.StatusBadRequest, "\x16\x03\x01\x02\x00\x01\x00\x01\xfc\x03\x03\r\n\r\n")},
 	{name: "http-smuggled", role: asClient, reason: "shape", execute: expectStatus(http.StatusBadRequest,
 		"POST /v1/statements HTTP/1.1\r\nHost: x\r\nContent-Length: 5\r\nContent-Length: 50\r\n\r\n{}")},

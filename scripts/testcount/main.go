@@ -169,7 +169,10 @@ type resultCounter struct {
 }
 
 func newCounter(w io.Writer) *resultCounter {
-	return &resultCounter{w: w, passed: map[string]bool{}, skips: map[string]string{}, output: map[string]*strings.Builder{}, messages: map[string]string{}, failedIn: map[string]int{}, times: timings{parallel: map[string]bool{}}}
+	return &resultCounter{
+		w: w, passed: map[string]bool{}, skips: map[string]string{}, output: map[string]*strings.Builder{},
+		messages: map[string]string{}, failedIn: map[string]int{}, times: timings{parallel: map[string]bool{}},
+	}
 }
 
 func (c *resultCounter) readEvents(r io.Reader) error {

@@ -82,7 +82,8 @@ func (s *Sim) checkNewHolder(p *copyPart, former rules.Record) {
 		return
 	}
 	if !p.content.includes(d.confirmed) {
-		s.reportBroken(WritesKept, "%v: holds %.8s/%d with %d writes, but %d were confirmed", p.node, p.slot.Instance, p.slot.Slot, p.content.count, d.confirmed.count)
+		s.reportBroken(WritesKept, "%v: holds %.8s/%d with %d writes, but %d were confirmed",
+			p.node, p.slot.Instance, p.slot.Slot, p.content.count, d.confirmed.count)
 	}
 	d.epoch, d.began = p.lead.rule.Epoch, p.content
 }

@@ -125,7 +125,8 @@ func (s *Sim) CheckConnected() {
 	}
 	for _, n := range s.nodes {
 		if !seen[n.i] && s.shouldBeConnected(n) {
-			s.reportBroken(Connected, "%v has been up for %v and has %d connections, but none leads to the rest of the swarm", n, s.now-n.startedAt, s.routers.Degree(n.i))
+			s.reportBroken(Connected, "%v has been up for %v and has %d connections, but none leads to the rest of the swarm",
+				n, s.now-n.startedAt, s.routers.Degree(n.i))
 			return
 		}
 	}

@@ -54,7 +54,9 @@ func (n *node) syncWithPeer(peer int32) {
 	if len(toPeer) > 0 {
 		s.pushEvent(event{at: s.now + way, node: peer, from: n.i, kind: evGive, a: int64(len(toPeer)), load: &syncResult{batch: newBatch(toPeer)}})
 	}
-	s.pushEvent(event{at: s.now + way, node: n.i, from: peer, kind: evGive, a: int64(len(toUs)), load: &syncResult{batch: newBatch(toUs), done: true, began: n.bootTime()}})
+	s.pushEvent(event{
+		at: s.now + way, node: n.i, from: peer, kind: evGive, a: int64(len(toUs)), load: &syncResult{batch: newBatch(toUs), done: true, began: n.bootTime()},
+	})
 }
 
 // equalFrame is the size of a frame with a count and a digest.

@@ -62,7 +62,10 @@ type spanKey struct {
 }
 
 func newObservations(nodes int) *observations {
-	return &observations{picked: -1, sent: make([]record.Sent, nodes), wanted: map[string]int{}, names: map[string]string{}, reports: make(chan []replicaReport, 1), spans: map[spanKey]bool{}}
+	return &observations{
+		picked: -1, sent: make([]record.Sent, nodes), wanted: map[string]int{},
+		names: map[string]string{}, reports: make(chan []replicaReport, 1), spans: map[spanKey]bool{},
+	}
 }
 
 func (r *run) resetObservations(ctx context.Context) {

@@ -11,7 +11,10 @@ import (
 )
 
 // countedEvents are the events that a scenario's "sometimes" may name in these tiers.
-var countedEvents = []string{"a machine outlived its daemon", "a write failed", "crash", "cut", "disk errors", "disk full", "disk hung", "heal", "kill", "partition", "reinstall", "restart", "slow", "stall", "suspend"}
+var countedEvents = []string{
+	"a machine outlived its daemon", "a write failed", "crash", "cut", "disk errors", "disk full",
+	"disk hung", "heal", "kill", "partition", "reinstall", "restart", "slow", "stall", "suspend",
+}
 
 // Refuse returns an error that names each part of a plan that the tier cannot carry out or check.
 func Refuse(p *scenario.Plan, tier string) error {

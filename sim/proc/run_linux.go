@@ -55,7 +55,9 @@ func Run(ctx context.Context, cfg Config) (res *Result, err error) {
 	r := &run{
 		Config: cfg, h: h, events: make(chan daemonEvent, 4*p.Nodes), seen: map[string]int{},
 		cuts: map[[2]int]bool{}, leased: map[string]bool{}, loss: p.Network.Loss,
-		res:      &Result{Scenario: p.Name, Tier: cfg.tierName(), Nodes: p.Nodes, Seed: p.Seed, Steps: len(p.Steps), Notes: []string{}, Bad: []des.Broken{}, Unknown: unknown},
+		res: &Result{
+			Scenario: p.Name, Tier: cfg.tierName(), Nodes: p.Nodes, Seed: p.Seed, Steps: len(p.Steps), Notes: []string{}, Bad: []des.Broken{}, Unknown: unknown,
+		},
 		observed: newObservations(p.Nodes),
 	}
 	// Clean up even if ctx has ended.

@@ -31,7 +31,8 @@ func siteFlags(n int) []string {
 	small := []string{"--cpus", "1", "--memory", "128M", "--disk", "1G"}
 	switch n {
 	case 0, ingressNode:
-		return append(small, "--ingress", "--ingress-http", nodeAddress(n).String()+":80", "--ingress-https", "off", "--ingress-acme", "internal", "--ingress-domain", "example.test")
+		return append(small, "--ingress", "--ingress-http", nodeAddress(n).String()+":80",
+			"--ingress-https", "off", "--ingress-acme", "internal", "--ingress-domain", "example.test")
 	case serverA:
 		return []string{"--cpus", "16", "--memory", "32G", "--disk", "200G"}
 	case serverB:
@@ -170,7 +171,8 @@ func (r *run) checkSite(ctx context.Context) error {
 			r.reportBroken(RowsKept, "%s: %d confirmed rows are lost, the first of them row %d", f.what, len(t.lost), t.lost[0])
 		}
 		if limit := r.Plan.Expect.Served; limit > 0 && t.longestWait > limit+r.site.longestStart {
-			r.reportBroken(SiteServes, "%s: the visitor waited %v; the limit is %v, and %v for a start", f.what, t.longestWait.Round(time.Millisecond), limit, r.site.longestStart)
+			r.reportBroken(SiteServes, "%s: the visitor waited %v; the limit is %v, and %v for a start",
+				f.what, t.longestWait.Round(time.Millisecond), limit, r.site.longestStart)
 		}
 	}
 	all := tallyVisits(visits, rows, time.Time{}, time.Now())

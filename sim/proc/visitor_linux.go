@@ -43,7 +43,10 @@ func startVisitor(namespace, host string, addresses []netip.Addr) *visitor {
 		return c, err
 	}
 	ctx, end := context.WithCancel(context.Background())
-	v := &visitor{http: &http.Client{Transport: &http.Transport{DialContext: dial, DisableKeepAlives: true}}, host: host, addresses: addresses, end: end, ended: make(chan struct{})}
+	v := &visitor{
+		http: &http.Client{Transport: &http.Transport{DialContext: dial, DisableKeepAlives: true}},
+		host: host, addresses: addresses, end: end, ended: make(chan struct{}),
+	}
 	go func() {
 		defer close(v.ended)
 		for row := 0; wakeup.Sleep(ctx, visitEvery); row++ {

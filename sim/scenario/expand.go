@@ -39,7 +39,10 @@ func (s *Scenario) Expand(nodes int, seed uint64) (*Plan, error) {
 	if nodes < MinNodes || nodes > MaxNodes {
 		return nil, fmt.Errorf("%d nodes, allowed are %d to %d", nodes, MinNodes, MaxNodes)
 	}
-	p := &Plan{Scenario: s, Nodes: nodes, Seed: seed, Liars: drawShareOfNodes(s.Liars, nodes, seed, useLiars), Newcomers: drawShareOfNodes(s.Newcomers, nodes, seed, useNewcomers)}
+	p := &Plan{
+		Scenario: s, Nodes: nodes, Seed: seed, Liars: drawShareOfNodes(s.Liars, nodes, seed, useLiars),
+		Newcomers: drawShareOfNodes(s.Newcomers, nodes, seed, useNewcomers),
+	}
 	p.End = chance.Between(s.Until.Min, s.Until.Max, chance.Stream(seed, useStep))
 	var at time.Duration
 	for i := range s.Schedule {

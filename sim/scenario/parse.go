@@ -99,7 +99,8 @@ func (s *Scenario) validate() error {
 	say(w.Replicas >= 0 && w.Replicas <= 64, "workload.replicas: %d, at most 64", w.Replicas)
 	say(w.Voters >= 0 && w.Voters <= MinNodes, "workload.voters: %d, at most %d", w.Voters, MinNodes)
 	say(w.Instances == Count{} || w.Replicas > 0, "workload.replicas: required for %v instances", w.Instances)
-	say(slices.Contains([]string{"", "keep", "stop-minority", "fence"}, w.Partition), "workload.partition: %q is not one of keep, stop-minority, fence", w.Partition)
+	say(slices.Contains([]string{"", "keep", "stop-minority", "fence"}, w.Partition), "workload.partition: %q is not one of keep, stop-minority, fence",
+		w.Partition)
 	say(slices.Contains([]string{"", "sync", "strict"}, w.Replicate), "workload.replicate: %q is not one of sync, strict", w.Replicate)
 	say(w.Replicate == "" || w.Partition != "fence", "workload.replicate: the simulator cannot combine it with fence")
 	isAfterValid := w.After >= 0 && (w.After == 0 || w.Changes.Max > 0 && w.After < s.Until.Max)

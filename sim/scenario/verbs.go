@@ -11,17 +11,29 @@ type Verb struct {
 // Verbs lists all verbs, sorted by name.
 var Verbs = []Verb{
 	{"bit-rot", "corrupt part of a node's log, which takes effect at its next start", []string{"node"}, []string{"node"}, nil},
-	{"bounce", "kill a daemon (with kind machine: its host), and start it again after a time", []string{"node", "for", "kind"}, []string{"node", "for"}, []string{"daemon", "machine"}},
+	{
+		"bounce", "kill a daemon (with kind machine: its host), and start it again after a time",
+		[]string{"node", "for", "kind"}, []string{"node", "for"}, []string{"daemon", "machine"},
+	},
 	{"change", "make an owner restart one of its instances", []string{"owner", "node"}, nil, nil},
 	{"clock-jump", "move a host's wall clock", []string{"node", "by"}, []string{"node", "by"}, nil},
 	{"clog", "hold back all messages to and from a node until unclog", []string{"node"}, []string{"node"}, nil},
-	{"clone", "start another host from the last copy, and so with that node's key; kind apart also cuts off the original", []string{"kind"}, nil, []string{"apart", "beside"}},
+	{
+		"clone", "start another host from the last copy, and so with that node's key; kind apart also cuts off the original",
+		[]string{"kind"}, nil, []string{"apart", "beside"},
+	},
 	{"copy", "copy a node's disk, and stop its daemon for the given time, if any", []string{"node", "for"}, []string{"node"}, nil},
 	{"corrupt", "make the scenario's liars lie from now on", nil, nil, nil},
-	{"crash", "kill a daemon (with kind machine: its host) until start or the calm at the end", []string{"node", "kind"}, []string{"node"}, []string{"daemon", "machine"}},
+	{
+		"crash", "kill a daemon (with kind machine: its host) until start or the calm at the end",
+		[]string{"node", "kind"}, []string{"node"}, []string{"daemon", "machine"},
+	},
 	{"cut", "drop a node's messages to a share of the others, in that direction only", []string{"node", "share"}, []string{"node"}, nil},
 	{"delete", "make an owner delete the named instance, or a random one", []string{"owner", "node", "name"}, nil, nil},
-	{"disk-errors", "make every access to a node's disk fail, lose what was not synced, and restart its host after a time", []string{"node", "for"}, []string{"node", "for"}, nil},
+	{
+		"disk-errors", "make every access to a node's disk fail, lose what was not synced, and restart its host after a time",
+		[]string{"node", "for"}, []string{"node", "for"}, nil,
+	},
 	{"disk-full", "make a node's writes fail for a time", []string{"node", "for"}, []string{"node", "for"}, nil},
 	{"disk-hang", "make a node's writes wait for a time", []string{"node", "for"}, []string{"node", "for"}, nil},
 	{"drain", "make a node hand its replicas to other nodes", []string{"node"}, []string{"node"}, nil},
@@ -48,5 +60,8 @@ var Verbs = []Verb{
 	{"torn-log", "crash a host in the middle of a write, and start it again after a time", []string{"node", "for"}, []string{"node", "for"}, nil},
 	{"unclog", "release the messages of a clogged node", []string{"node"}, []string{"node"}, nil},
 	{"undrain", "make a node accept replicas again", []string{"node"}, []string{"node"}, nil},
-	{"upgrade", "restart a daemon in the other of two versions; the newer one publishes fields that the older one does not know", []string{"node", "for"}, []string{"node", "for"}, nil},
+	{
+		"upgrade", "restart a daemon in the other of two versions; the newer one publishes fields that the older one does not know",
+		[]string{"node", "for"}, []string{"node", "for"}, nil,
+	},
 }

@@ -63,7 +63,8 @@ func (p *parser) checkRunAs() {
 			slices.ContainsFunc(p.file.Users, func(u User) bool { return u.Username == r.name })
 		if !numeric && !made && p.file.From == DefaultFrom && !slices.Contains(append(told, baseAccounts...), r.name) {
 			told = append(told, r.name)
-			p.warnf(r.pos, "USER %s: nothing before this line creates the account; INSTALL its package or RUN useradd --system %s above it, or write USER username:%s to create a login account", r.name, r.name, r.name)
+			p.warnf(r.pos, "USER %s: nothing before this line creates the account; INSTALL its package or RUN useradd --system %s above it, or write USER username:%s to create a login account",
+				r.name, r.name, r.name)
 		}
 	}
 }

@@ -55,7 +55,8 @@ func (p *parser) parseHealth(in *instr) {
 		return
 	}
 	if h.Host != "" && h.Kind != "http" {
-		p.errorf(in.posAt(off), "HEALTHCHECK --host applies only to HTTP checks, not to %s", strings.ToUpper(h.Kind)).hint("HEALTHCHECK --host=%s HTTP 8080/up", h.Host)
+		p.errorf(in.posAt(off), "HEALTHCHECK --host applies only to HTTP checks, not to %s", strings.ToUpper(h.Kind)).
+			hint("HEALTHCHECK --host=%s HTTP 8080/up", h.Host)
 		return
 	}
 	if h.Kind == "cmd" {
@@ -115,7 +116,8 @@ func (p *parser) parseHealthOptions(in *instr, h *Health, ws []word) bool {
 	}
 	if w, has := opts["host"]; has {
 		if h.Host = w.text; !isHostName(h.Host) {
-			p.errorf(in.posAt(w.off), "--host must be a name such as shop.example.org, not %s", quoteShort(w.text)).hint("HEALTHCHECK --host=shop.example.org HTTP 8080/up")
+			p.errorf(in.posAt(w.off), "--host must be a name such as shop.example.org, not %s", quoteShort(w.text)).
+				hint("HEALTHCHECK --host=shop.example.org HTTP 8080/up")
 			ok = false
 		}
 	}
@@ -136,7 +138,8 @@ func (p *parser) parseHealthTarget(in *instr, h *Health, off int) bool {
 		return false
 	}
 	if len(ws) > 2 || len(ws) == 2 && (h.Kind == "tcp" || !strings.HasPrefix(ws[1].text, "/")) {
-		p.errorf(in.posAt(ws[1].off), "HEALTHCHECK %s takes one target", strings.ToUpper(h.Kind)).hint("%s", strings.TrimSpace(in.withReplaced(ws[1].off, len(in.text)-ws[1].off, "")))
+		p.errorf(in.posAt(ws[1].off), "HEALTHCHECK %s takes one target", strings.ToUpper(h.Kind)).
+			hint("%s", strings.TrimSpace(in.withReplaced(ws[1].off, len(in.text)-ws[1].off, "")))
 		return false
 	}
 	target := ws[0].text

@@ -320,7 +320,8 @@ func (p *parser) parseStopTimeout(in *instr) {
 // checkStopTimeout refuses a time that would break the promise of the partition contract.
 func (p *parser) checkStopTimeout() {
 	if f := p.file; f.Partition != DefaultPartition && f.StopTimeout > run.MaxVotedStopTimeout {
-		p.errorf(p.seen["STOPTIMEOUT"], "STOPTIMEOUT may be at most %ds under PARTITION %s, which promises when a replica has stopped", run.MaxVotedStopTimeout, f.Partition).
+		p.errorf(p.seen["STOPTIMEOUT"], "STOPTIMEOUT may be at most %ds under PARTITION %s, which promises when a replica has stopped",
+			run.MaxVotedStopTimeout, f.Partition).
 			hint("shorten it, or use PARTITION keep")
 	}
 }

@@ -33,7 +33,8 @@ func (p *parser) parseMounts(in *instr) (mounts []Mount, off int, ok bool) {
 		pos := in.posAt(w.off)
 		switch name, value, _ := strings.Cut(w.text, "="); {
 		case name != "--mount":
-			p.errorf(pos, "RUN has no option %s%s", quoteShort(name), DidYouMean(name, []string{"--mount"})).hint("RUN accepts only --mount; a step always has network access")
+			p.errorf(pos, "RUN has no option %s%s", quoteShort(name), DidYouMean(name, []string{"--mount"})).
+				hint("RUN accepts only --mount; a step always has network access")
 		case value == "" || len(value) > MaxValueBytes:
 			p.errorf(pos, "--mount needs a value of at most %d bytes", MaxValueBytes).hint(mountUsage)
 		default:

@@ -227,7 +227,8 @@ func (p *parser) parseInstall(in *instr) {
 			continue
 		}
 		if hasAptOperator(w.text) {
-			p.errorf(in.posAt(w.off), "%s: apt reads a trailing - or + as an order to remove or install", quoteShort(w.text)).hint("INSTALL %s", strings.TrimRight(w.text, "+-"))
+			p.errorf(in.posAt(w.off), "%s: apt reads a trailing - or + as an order to remove or install", quoteShort(w.text)).
+				hint("INSTALL %s", strings.TrimRight(w.text, "+-"))
 			ok = false
 			continue
 		}

@@ -123,7 +123,8 @@ func (p *parser) addUser(in *instr, u User, seen map[string]word) {
 		return
 	}
 	if u.Password != "" {
-		p.warnf(in.posAt(seen["passwd"].off), "the password of %s is written in the Formfile, and its hash will be readable in the pack: prefer ssh_authorized_keys", u.Username)
+		p.warnf(in.posAt(seen["passwd"].off), "the password of %s is written in the Formfile, and its hash will be readable in the pack: prefer ssh_authorized_keys",
+			u.Username)
 	}
 	if u.SSHPwauth && u.Password == "" && u.PasswordHash == "" {
 		p.warnf(in.posAt(seen["ssh_pwauth"].off), "ssh_pwauth has no effect: %s has no passwd", u.Username)

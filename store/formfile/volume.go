@@ -51,7 +51,8 @@ func (p *parser) parseVolume(in *instr) {
 
 func (p *parser) addVolume(in *instr, pos Pos, at string) {
 	if strings.Contains(at, ":") {
-		p.errorf(pos, "VOLUME %s: a volume is a folder inside the VM and cannot map a folder of this computer", quoteShort(at)).hint("%s", instructions[in.name].usage)
+		p.errorf(pos, "VOLUME %s: a volume is a folder inside the VM and cannot map a folder of this computer", quoteShort(at)).
+			hint("%s", instructions[in.name].usage)
 		return
 	}
 	if !strings.HasPrefix(at, "/") {
@@ -96,7 +97,8 @@ func (p *parser) checkVolumes() {
 		if p.image != nil || !hasVolume || !p.installsPackage(c.software) || p.mentionsPath(c.image) {
 			continue
 		}
-		p.warnf(pos, "the container image of %s keeps its data in %s, but the Debian package uses %s: write VOLUME %s, or the data is outside the volume", c.software, c.image, c.debian, c.debian)
+		p.warnf(pos, "the container image of %s keeps its data in %s, but the Debian package uses %s: write VOLUME %s, or the data is outside the volume",
+			c.software, c.image, c.debian, c.debian)
 	}
 	if p.file.Replicas > 1 {
 		p.warnf(pos, "each of the %d replicas has its own volumes, and nothing copies data between them; use REPLICAS 1 for a single database", p.file.Replicas)

@@ -134,7 +134,8 @@ func (s Settings) Check() error {
 		return fmt.Errorf("CONFIDENTIAL %.80q is neither %s nor %s", c, ConfidentialOn, ConfidentialLocked)
 	}
 	if s.Confidential == ConfidentialLocked && s.PrivateFiles != "" {
-		return fmt.Errorf("a %s release cannot have the private files of a commit, because they could replace any file of its pack; build it from a Formfile", ConfidentialLocked)
+		return fmt.Errorf("a %s release cannot have the private files of a commit, because they could replace any file of its pack; build it from a Formfile",
+			ConfidentialLocked)
 	}
 	if err := s.Replicate.check(); err != nil {
 		return fmt.Errorf("REPLICATE: %w", err)

@@ -82,7 +82,9 @@ func newZone(apex string, reverse []netip.Prefix, servers []netip.Addr) *zone {
 }
 
 func (z *zone) soaRecords(apex string) []dns.RR {
-	return []dns.RR{&dns.SOA{Hdr: recordHeader(apex, dns.TypeSOA), Ns: z.server, Mbox: "nobody.invalid.", Serial: 1, Refresh: TTL, Retry: TTL, Expire: TTL, Minttl: TTL}}
+	return []dns.RR{&dns.SOA{
+		Hdr: recordHeader(apex, dns.TypeSOA), Ns: z.server, Mbox: "nobody.invalid.", Serial: 1, Refresh: TTL, Retry: TTL, Expire: TTL, Minttl: TTL,
+	}}
 }
 
 func (z *zone) nsRecords(apex string) []dns.RR {

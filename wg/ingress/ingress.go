@@ -192,7 +192,8 @@ func New(c Config) (*Ingress, error) {
 	c.Limits.setDefaults()
 	connsOfOne := clientLimit{c.Limits.ConnsOfOne, refusedConnsOfOne}
 	g := &Ingress{cfg: c, log: c.Logger, wake: make(chan struct{}, 1), requestSlots: slots.New(c.Limits.Requests),
-		stats: newCounters(), limiter: newClientLimiter(clientLimit{c.Limits.Conns, refusedConns}, connsOfOne), backends: map[backendKey]*backend{}, byName: map[string]*backend{},
+		stats: newCounters(), limiter: newClientLimiter(clientLimit{c.Limits.Conns, refusedConns}, connsOfOne),
+		backends: map[backendKey]*backend{}, byName: map[string]*backend{},
 		sites: map[string]*service{}, ports: map[Port]*service{}, replaced: make(chan struct{}),
 		wakeGuests: make(chan struct{}, 1), guestOrders: map[string]*guestOrders{}}
 	g.plain, g.brief, g.grpc = g.newTransport(false, usualIdle), g.newTransport(false, briefIdle), g.newTransport(true, usualIdle)

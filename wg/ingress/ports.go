@@ -125,7 +125,9 @@ func (g *Ingress) serveConn(base context.Context, client net.Conn, p Port) {
 }
 
 // forwardConn joins a client with a replica of the current service. greet writes to the replica first.
-func (g *Ingress) forwardConn(base context.Context, client net.Conn, current func() *service, dial func(*service) (net.Conn, func(), error), greet func(net.Conn) error) {
+func (g *Ingress) forwardConn(
+	base context.Context, client net.Conn, current func() *service, dial func(*service) (net.Conn, func(), error), greet func(net.Conn) error,
+) {
 	s := current()
 	if s == nil {
 		return

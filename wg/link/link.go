@@ -144,7 +144,9 @@ func setRoutes(dev netlink.Link, want []netip.Prefix, c Config) error {
 		}
 	}
 	for _, p := range missing {
-		if err := netlink.RouteReplace(&netlink.Route{LinkIndex: dev.Attrs().Index, Dst: toIPNet(p), Protocol: routeProtocol, Scope: netlink.SCOPE_LINK, Src: c.sourceOf(p), MTU: c.mtuOf(p)}); err != nil {
+		if err := netlink.RouteReplace(&netlink.Route{
+			LinkIndex: dev.Attrs().Index, Dst: toIPNet(p), Protocol: routeProtocol, Scope: netlink.SCOPE_LINK, Src: c.sourceOf(p), MTU: c.mtuOf(p),
+		}); err != nil {
 			return fmt.Errorf("%s: %w", p, err)
 		}
 	}

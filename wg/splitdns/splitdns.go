@@ -103,7 +103,8 @@ func (r *Resolver) Manual(w Want) string {
 	servers := lists.Join(w.Servers, " ", func(s netip.Addr) string { return fmt.Sprintf("server=/%s/%s", w.Domains[0], s) })
 	const inForm = "names work in form itself; for other programs install systemd-resolved"
 	if usesNetworkManager(r.cfg.Etc) {
-		return inForm + ", which NetworkManager then uses, or have NetworkManager run dnsmasq (dns=dnsmasq in [main] of NetworkManager.conf) and put into /etc/NetworkManager/dnsmasq.d/form.conf: " + servers
+		return inForm + ", which NetworkManager then uses, or have NetworkManager run dnsmasq (dns=dnsmasq in [main] of NetworkManager.conf) and put into /etc/NetworkManager/dnsmasq.d/form.conf: " +
+			servers
 	}
 	return inForm + " or resolvconf, or tell dnsmasq: " + servers
 }

@@ -52,7 +52,8 @@ func (p *planner) judgeKeptDisks(s *appspec.Spec, c crdt.Claim) (grown *appspec.
 	grown = new(*s)
 	grown.DiskBytes = disk + volumes
 	if most, bounded := p.World.MostDisk(s, c.Slot); bounded && grown.DiskBytes > most {
-		why = fmt.Sprintf("%sits disk and volumes never shrink, so they would have %s, and %s are allowed", world.ReasonOverQuota, wording.FormatGiB(grown.DiskBytes), wording.FormatGiB(most))
+		why = fmt.Sprintf("%sits disk and volumes never shrink, so they would have %s, and %s are allowed",
+			world.ReasonOverQuota, wording.FormatGiB(grown.DiskBytes), wording.FormatGiB(most))
 	}
 	return grown, why
 }

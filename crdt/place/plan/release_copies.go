@@ -44,7 +44,9 @@ func (p *copyPlanner) lastTrial() crdt.ReleaseState {
 	if !p.status.HasCopy || !p.spec.HasFallback() || max(was.Trial, was.Stranded) != p.spec.Fallback.From {
 		return crdt.ReleaseState{}
 	}
-	return crdt.ReleaseState{Trial: was.Trial, Undone: was.Undone, Conflict: was.Conflict, HasPrevious: was.HasPrevious, Stranded: was.Stranded, DiskOn: was.DiskOn}
+	return crdt.ReleaseState{
+		Trial: was.Trial, Undone: was.Undone, Conflict: was.Conflict, HasPrevious: was.HasPrevious, Stranded: was.Stranded, DiskOn: was.DiskOn,
+	}
 }
 
 // lastHolder returns the claim of the last other holder, or nil if it is gone. A dead node may still have an earlier one.

@@ -182,7 +182,8 @@ func checkLibraries(program, rootfs string) (epoch time.Time, err error) {
 		return nil
 	})
 	if err == nil && len(missing) > 0 {
-		err = fmt.Errorf("%s needs %s, which the ordinary base lacks; build that base again with form base build", filepath.Base(program), strings.Join(missing, ", "))
+		err = fmt.Errorf("%s needs %s, which the ordinary base lacks; build that base again with form base build",
+			filepath.Base(program), strings.Join(missing, ", "))
 	}
 	return epoch, err
 }

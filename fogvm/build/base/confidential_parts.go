@@ -52,7 +52,8 @@ type parts struct {
 
 // obtainParts returns the parts in dir, after making them if they are missing or do not fit.
 func obtainParts(ctx context.Context, o Options, dir, work, rootfs string, rootfsSum []byte) (*parts, error) {
-	recipe := fmt.Sprintln(ovmf.Recipe, rootfsSum, o.Mirror, o.SecurityMirror, kernelPackage, controlModules, diskModules, teeModules, keptModules.String(), droppedModules.String())
+	recipe := fmt.Sprintln(ovmf.Recipe, rootfsSum, o.Mirror, o.SecurityMirror, kernelPackage,
+		controlModules, diskModules, teeModules, keptModules.String(), droppedModules.String())
 	p, manifest := &parts{dir: dir}, filepath.Join(dir, partsFile)
 	if text, err := os.ReadFile(manifest); err == nil && json.Unmarshal(text, p) == nil && p.Recipe == recipe {
 		return p, nil

@@ -47,7 +47,9 @@ func HasPrivateKey(text []byte) bool {
 // Is checks a file's name and the start of its content.
 func Is(file string, head []byte) bool { return IsName(file) || HasPrivateKey(head) }
 
-var libraryFolders = []string{"/etc/ssl/certs/", "/etc/pki/ca-trust/", "/usr/share/", "/usr/lib/", "/usr/local/lib/", "/node_modules/", "/site-packages/", "/vendor/"}
+var libraryFolders = []string{
+	"/etc/ssl/certs/", "/etc/pki/ca-trust/", "/usr/share/", "/usr/lib/", "/usr/local/lib/", "/node_modules/", "/site-packages/", "/vendor/",
+}
 
 // IsInLibrary reports whether a path is in a folder that has many certificates and test keys, and rarely the user's own.
 func IsInLibrary(file string) bool {

@@ -29,7 +29,8 @@ type pullError struct{ error }
 func (r *resolver) ResolveImageConfig(ctx context.Context, ref string, opt sourceresolver.Opt) (string, digest.Digest, []byte, error) {
 	platform := opt.ImageOpt.Platform
 	if platform.OS != "linux" || platform.Architecture != r.options.Arch {
-		return "", "", nil, fmt.Errorf("the image is requested for %s/%s, but the build is for linux/%s; remove --platform", platform.OS, platform.Architecture, r.options.Arch)
+		return "", "", nil, fmt.Errorf("the image is requested for %s/%s, but the build is for linux/%s; remove --platform",
+			platform.OS, platform.Architecture, r.options.Arch)
 	}
 	r.mu.Lock()
 	defer r.mu.Unlock()

@@ -124,7 +124,9 @@ func (t *translator) translateRun(n *buildplan.Node, exec *pb.ExecOp, in inputs)
 	meta := exec.Meta
 	run := &buildplan.Run{Args: meta.Args, Env: meta.Env, Dir: meta.Cwd, User: meta.User, NoNetwork: exec.Network == pb.NetMode_NONE}
 	if p := meta.ProxyEnv; p != nil {
-		for _, v := range [][2]string{{"http_proxy", p.HttpProxy}, {"https_proxy", p.HttpsProxy}, {"ftp_proxy", p.FtpProxy}, {"no_proxy", p.NoProxy}, {"all_proxy", p.AllProxy}} {
+		for _, v := range [][2]string{
+			{"http_proxy", p.HttpProxy}, {"https_proxy", p.HttpsProxy}, {"ftp_proxy", p.FtpProxy}, {"no_proxy", p.NoProxy}, {"all_proxy", p.AllProxy},
+		} {
 			if v[1] != "" {
 				run.Proxies = append(run.Proxies, v[0]+"="+v[1], strings.ToUpper(v[0])+"="+v[1])
 			}

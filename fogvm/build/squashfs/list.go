@@ -182,7 +182,9 @@ func (r *reader) readInode(name string, ref uint64) (e *File, listing, size uint
 	if !r.checkIntact(f[0] >= 1 && f[0] <= 14 && len(name) <= maxPath) {
 		return nil, 0, 0
 	}
-	h := &tar.Header{Name: name, Typeflag: tarTypes[(f[0]-1)%7], Mode: int64(f[1] & 0o7777), Uid: r.readID(f[2]), Gid: r.readID(f[3]), ModTime: time.Unix(int64(f[4]), 0)}
+	h := &tar.Header{
+		Name: name, Typeflag: tarTypes[(f[0]-1)%7], Mode: int64(f[1] & 0o7777), Uid: r.readID(f[2]), Gid: r.readID(f[3]), ModTime: time.Unix(int64(f[4]), 0),
+	}
 	e = &File{Header: h, Inode: ref}
 	extended, xattrs := f[0] > 7, uint64(noXattrs)
 	switch {

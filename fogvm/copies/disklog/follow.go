@@ -135,7 +135,8 @@ func (f *follower) greet(fr frame) error {
 	}
 	switch {
 	case h.Version != streamVersion:
-		return fmt.Errorf("the stream of disk writes has version %d, and this node knows version %d; upgrade the older node, and restart the instance", h.Version, streamVersion)
+		return fmt.Errorf("the stream of disk writes has version %d, and this node knows version %d; upgrade the older node, and restart the instance",
+			h.Version, streamVersion)
 	case h.Origin != c.now.Origin:
 		return errors.New("the stream belongs to other data than this copy")
 	case h.Epoch < c.now.SealedAt:

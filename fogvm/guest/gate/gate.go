@@ -145,7 +145,9 @@ func (g *gate) run(ctx context.Context, port io.ReadWriteCloser, info guestwire.
 	go g.sendStatuses(ctx)
 	go func() {
 		if err := panics.Contained(panics.Guest, func() error { return g.boot(ctx) })(); err != nil && ctx.Err() == nil {
-			g.setFinal(guestwire.Status{Phase: guestwire.PhaseFailed, Why: codes.Why{Code: codes.BootFailed}, Reason: guestwire.ClipReason("the confidential guest could not boot: " + err.Error())})
+			g.setFinal(guestwire.Status{
+				Phase: guestwire.PhaseFailed, Why: codes.Why{Code: codes.BootFailed}, Reason: guestwire.ClipReason("the confidential guest could not boot: " + err.Error()),
+			})
 			g.requestEnd(guestwire.Power{})
 		}
 	}()

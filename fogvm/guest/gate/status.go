@@ -22,7 +22,9 @@ const (
 
 // censorStatus builds a status for the host from the agent's. It copies only the fields that it names.
 func (r *replica) censorStatus(from guestwire.Status) guestwire.Status {
-	s := guestwire.Status{Phase: guestwire.PhaseUnhealthy, Restarts: from.Restarts, Overdue: from.Overdue, Disk: from.Disk, Volumes: from.Volumes, MeshFollows: true}
+	s := guestwire.Status{
+		Phase: guestwire.PhaseUnhealthy, Restarts: from.Restarts, Overdue: from.Overdue, Disk: from.Disk, Volumes: from.Volumes, MeshFollows: true,
+	}
 	s.Written, s.HasWrittenAll = from.Written.OrUnknown(), from.HasWrittenAll
 	if slices.Contains(phases, from.Phase) {
 		s.Phase = from.Phase

@@ -60,7 +60,8 @@ func (m *Mesh) LogRefusals(log io.Writer) {
 		if more := len(fresh) - maxRefusedNames; more > 0 {
 			names += fmt.Sprintf(" and %d more", more)
 		}
-		fmt.Fprintf(log, "[no connections to or from %s: a host could pose as an unprotected instance. To allow one: form update %s --plain-peer NAME]\n", names, own.Name)
+		fmt.Fprintf(log, "[no connections to or from %s: a host could pose as an unprotected instance. To allow one: form update %s --plain-peer NAME]\n",
+			names, own.Name)
 	}
 }
 

@@ -55,7 +55,9 @@ func (k kernelInterface) routeLike(address, peer netip.Addr) error {
 	if err != nil || len(routes) == 0 {
 		return err
 	}
-	return netlink.RouteReplace(&netlink.Route{LinkIndex: routes[0].LinkIndex, Dst: netlink.NewIPNet(address.AsSlice()), Src: routes[0].Src, Scope: netlink.SCOPE_LINK})
+	return netlink.RouteReplace(&netlink.Route{
+		LinkIndex: routes[0].LinkIndex, Dst: netlink.NewIPNet(address.AsSlice()), Src: routes[0].Src, Scope: netlink.SCOPE_LINK,
+	})
 }
 
 const resolvConf = "/etc/resolv.conf"

@@ -181,7 +181,8 @@ func httpProbe(ctx context.Context, u *url.URL, name string) error {
 			return err
 		}
 	}
-	if _, err := fmt.Fprintf(c, "GET %s HTTP/1.1\r\nHost: %s\r\nUser-Agent: form-guest\r\nConnection: close\r\n\r\n", u.RequestURI(), cmp.Or(name, u.Host)); err != nil {
+	if _, err := fmt.Fprintf(c, "GET %s HTTP/1.1\r\nHost: %s\r\nUser-Agent: form-guest\r\nConnection: close\r\n\r\n",
+		u.RequestURI(), cmp.Or(name, u.Host)); err != nil {
 		return fmt.Errorf("GET %s: no answer", u)
 	}
 	line, err := bufio.NewReaderSize(io.LimitReader(c, 4<<10), 4<<10).ReadString('\n')

@@ -108,7 +108,8 @@ func CheckReachable(port int, all []Listener, belongsToApp func(inode uint64) bo
 	if slices.ContainsFunc(here, func(l Listener) bool { return !l.At.Addr().IsLoopback() }) {
 		return nil
 	}
-	return LoopbackError{fmt.Sprintf("port %d is open on %s only, so it is unreachable from outside the VM; make the app listen on 0.0.0.0", port, here[0].At.Addr())}
+	return LoopbackError{fmt.Sprintf("port %d is open on %s only, so it is unreachable from outside the VM; make the app listen on 0.0.0.0",
+		port, here[0].At.Addr())}
 }
 
 // JoinPorts lists the first three ports, for a message.

@@ -94,9 +94,11 @@ func (e *MoveError) Error() string {
 	case e.To == "":
 		return fmt.Sprintf("the app has data in %.200q, which a new mount would hide; use a named volume, which gets a copy", e.From)
 	case e.IsOutdated:
-		return fmt.Sprintf("the app has newer data in %.200q than in %.200q, where the new release runs; keep the folder, or copy the data while nothing writes", e.From, e.To)
+		return fmt.Sprintf("the app has newer data in %.200q than in %.200q, where the new release runs; keep the folder, or copy the data while nothing writes",
+			e.From, e.To)
 	}
-	return fmt.Sprintf("the app has data in %.200q, and the new release runs in %.200q without it; keep the folder, or copy the data while nothing writes", e.From, e.To)
+	return fmt.Sprintf("the app has data in %.200q, and the new release runs in %.200q without it; keep the folder, or copy the data while nothing writes",
+		e.From, e.To)
 }
 
 // Unwrap lets a move count as a conflict, which the owner settles in the same ways.

@@ -22,7 +22,9 @@ func DatabaseOf(name string) (database string, isJournal bool) {
 }
 
 // markers are files of LevelDB and its heirs, Badger, Redis, Lucene, WiredTiger, PostgreSQL, MySQL and MariaDB.
-var markers = []string{"MANIFEST-[0-9]*", "KEYREGISTRY", "*.aof.manifest", "write.lock", "WiredTiger", "pg_control", "ibdata1", "ib_logfile0", "aria_log_control"}
+var markers = []string{
+	"MANIFEST-[0-9]*", "KEYREGISTRY", "*.aof.manifest", "write.lock", "WiredTiger", "pg_control", "ibdata1", "ib_logfile0", "aria_log_control",
+}
 
 // MarksFolder reports whether all files beside this one belong to one database.
 func MarksFolder(name string) bool {

@@ -29,7 +29,8 @@ func ParseRule(text string) (domain.Rule, error) {
 		return r, err
 	}
 	if r.IsWildcard() {
-		return r, fmt.Errorf("%q is a wildcard, which needs a certificate of your own; after the ship, run: form domain add INSTANCE '%[1]s' --cert FILE --key FILE", r.Host)
+		return r, fmt.Errorf("%q is a wildcard, which needs a certificate of your own; after the ship, run: form domain add INSTANCE '%[1]s' --cert FILE --key FILE",
+			r.Host)
 	}
 	seen := map[string]bool{}
 	for _, word := range words[1:] {

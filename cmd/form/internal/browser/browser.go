@@ -31,7 +31,8 @@ func (o *Opener) Open(link string) error {
 		return err
 	}
 	o.files = append(o.files, f.Name())
-	_, err = fmt.Fprintf(f, `<!doctype html><meta http-equiv="refresh" content="0;url=%[1]s"><title>Formation</title><a href="%[1]s">Open the console</a>`, html.EscapeString(link))
+	_, err = fmt.Fprintf(f, `<!doctype html><meta http-equiv="refresh" content="0;url=%[1]s"><title>Formation</title><a href="%[1]s">Open the console</a>`,
+		html.EscapeString(link))
 	if err = errors.Join(err, f.Close()); err != nil {
 		return err
 	}

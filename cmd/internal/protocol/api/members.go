@@ -246,7 +246,9 @@ func (s *server) listInvites() ([]InviteInfo, error) {
 	}
 	out := []InviteInfo{}
 	add := func(b stmt.InviteBody) {
-		i := InviteInfo{Invite: b.Invite, Roles: []string{}, Quota: Quota(b.Quota), Members: []stmt.Key{}, Expires: unixTimeOrNil(b.Expires), Public: b.Public, Limit: int(b.Limit)}
+		i := InviteInfo{
+			Invite: b.Invite, Roles: []string{}, Quota: Quota(b.Quota), Members: []stmt.Key{}, Expires: unixTimeOrNil(b.Expires), Public: b.Public, Limit: int(b.Limit),
+		}
 		for _, r := range b.Roles {
 			i.Roles = append(i.Roles, string(r))
 		}

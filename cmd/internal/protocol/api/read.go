@@ -135,7 +135,8 @@ func (s *server) convertInstance(v *crdt.View, spec appspec.Spec, now time.Time)
 			Operators: spec.Operators, Partition: spec.Partition, Voters: spec.Voters, GPU: spec.GPU, Delegates: spec.Delegates,
 			Jobs: JobsOf(spec.Jobs), JobsPaused: spec.JobsPaused, Fence: spec.Fence,
 			Sleep: spec.Sleep, Paused: spec.Paused,
-			AnyHost: spec.AnyHost, Leaving: spec.Leaving, Frozen: spec.Frozen, Replicate: spec.Replicate, Copies: spec.Copies, Backups: BackupSchedule{spec.Backups.Seconds, spec.Backups.Keep},
+			AnyHost: spec.AnyHost, Leaving: spec.Leaving, Frozen: spec.Frozen, Replicate: spec.Replicate,
+			Copies: spec.Copies, Backups: BackupSchedule{spec.Backups.Seconds, spec.Backups.Keep},
 		},
 	}
 	i.Spec.Env, i.Spec.SealedEnv = SplitVariables(spec.Env)

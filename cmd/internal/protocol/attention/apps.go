@@ -141,7 +141,8 @@ func ofSettings(i api.Instance, names crdt.NodeNames) (found []Finding) {
 		found = append(found, OfApp(Warning, Unprotected, i, i.Name+" is "+appinfo.Unprotected))
 	}
 	if plain := listPlainValues(i); len(plain) > 0 {
-		found = append(found, OfApp(Warning, PlainVariables, i, fmt.Sprintf("every member of the network can read these values of %s: %s", i.Name, strings.Join(plain, ", "))))
+		found = append(found,
+			OfApp(Warning, PlainVariables, i, fmt.Sprintf("every member of the network can read these values of %s: %s", i.Name, strings.Join(plain, ", "))))
 	}
 	isOpen := reach.HasFormerDefault(i.Spec.Networks) && !i.Spec.Fence.Isolated
 	if project := i.Spec.Env[appinfo.ProjectVariable]; project != "" && isOpen && i.Spec.Labels[nodelabel.Tasks] == "" {
@@ -168,7 +169,8 @@ func ofSettings(i api.Instance, names crdt.NodeNames) (found []Finding) {
 		if len(i.Spec.Domains) > 0 {
 			severity = Critical
 		}
-		found = append(found, OfApp(severity, SiteUnreachable, i, i.Name+" cannot be reached by visitors: no ingress serves it, or another instance competes for its name or port"))
+		found = append(found,
+			OfApp(severity, SiteUnreachable, i, i.Name+" cannot be reached by visitors: no ingress serves it, or another instance competes for its name or port"))
 	}
 	// An own domain may lead to no other ingress than those that it has lost.
 	if u, ok := lists.Find(i.Public, func(u api.PublicURL) bool { return u.Own && len(u.Silent) > 0 && !u.IsUnreachable() }); ok && !appinfo.IsStopped(i) {

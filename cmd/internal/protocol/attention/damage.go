@@ -17,7 +17,8 @@ func ofStateLog(n api.Node, names crdt.NodeNames) []Finding {
 	case StateAwaited:
 		return []Finding{OfNode(Critical, kind, n.Key, names, " has lost statements of its state/state.log, and makes no decisions until another node restores them")}
 	case StateLost:
-		return []Finding{OfNode(Critical, kind, n.Key, names, " has lost statements of its state/state.log that no other node has, so apps or changes may be missing")}
+		return []Finding{OfNode(Critical, kind, n.Key, names,
+			" has lost statements of its state/state.log that no other node has, so apps or changes may be missing")}
 	}
 	return nil
 }

@@ -196,7 +196,8 @@ func (k *checker) checkClaims(spec *appspec.Spec, claims []crdt.Claim) {
 		case !IsRunning(c):
 			k.Add(KindClaim, Unchecked, "replica %d: node %s runs nothing; its phase is %.20q", c.Slot, c.Node, c.Phase)
 		case k.fails("fake", c.Accel == "fake", KindClaim, "replica %d: node %s only pretends to run it, with the fake VM driver", c.Slot, c.Node):
-		case k.fails("claim's pack", c.Pack != spec.Pack, KindClaim, "replica %d: node %s runs another pack, %.80q; a release may be under way or undone", c.Slot, c.Node, c.Pack):
+		case k.fails("claim's pack", c.Pack != spec.Pack, KindClaim, "replica %d: node %s runs another pack, %.80q; a release may be under way or undone",
+			c.Slot, c.Node, c.Pack):
 		case k.fails("undone", c.Release.Undone != "", KindClaim, "replica %d: node %s has gone back to the settings of the previous release", c.Slot, c.Node):
 		default:
 			k.Add(KindClaim, OK, "replica %d: node %s says that it runs the pack", c.Slot, c.Node)

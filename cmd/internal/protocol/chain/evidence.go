@@ -124,7 +124,8 @@ func (k *checker) checkGrant(g *appspec.Grant) {
 	}
 	const endOf9999 = 253402300799 // JSON has no later time
 	k.Granted = time.Unix(int64(min(g.Time, endOf9999)), 0).UTC()
-	age := fmt.Sprintf("it is dated %s, %s ago, and has %s", k.Granted.Format(time.DateOnly), phrase.Age(k.Granted), phrase.Count(len(g.RevocationLists), "revocation list"))
+	age := fmt.Sprintf("it is dated %s, %s ago, and has %s",
+		k.Granted.Format(time.DateOnly), phrase.Age(k.Granted), phrase.Count(len(g.RevocationLists), "revocation list"))
 	switch {
 	case g.Simulated:
 		k.Add(KindGrant, Unprotected, "the owner accepts simulated processors, so every host can get the key; %s", age)

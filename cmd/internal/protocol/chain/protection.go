@@ -57,13 +57,18 @@ func (r *Report) concludeConfidential(pack string) string {
 	const trust = "If you trust AMD and the base's firmware, kernel and system"
 	switch r.Protection() {
 	case ProtectionSimulated:
-		return fmt.Sprintf("UNPROTECTED: the key %s had ordered %s, but accepts simulated processors, so the evidence proves nothing, and the hosts can read and change a running replica.", r.Owner, pack)
+		return fmt.Sprintf("UNPROTECTED: the key %s had ordered %s, but accepts simulated processors, so the evidence proves nothing, and the hosts can read and change a running replica.",
+			r.Owner, pack)
 	case ProtectionWeak:
-		return fmt.Sprintf("The key %s had ordered %s, but accepts processors that may be broken, so its hosts may be able to forge the evidence and read its data.", r.Owner, pack)
+		return fmt.Sprintf("The key %s had ordered %s, but accepts processors that may be broken, so its hosts may be able to forge the evidence and read its data.",
+			r.Owner, pack)
 	case ProtectionUnchecked:
-		return fmt.Sprintf("If you trust AMD, %s booted a runtime that the key %s chose for %s; that runtime is unchecked, so it may run something else or show its memory to anybody%s.", who, r.Owner, pack, since)
+		return fmt.Sprintf("If you trust AMD, %s booted a runtime that the key %s chose for %s; that runtime is unchecked, so it may run something else or show its memory to anybody%s.",
+			who, r.Owner, pack, since)
 	case ProtectionLocked:
-		return fmt.Sprintf("%s, %s booted %s of the key %s, and runs only that, hidden from its hosts and without a login; the owner can still read the volumes, change secret files and ship another release%s.", trust, who, pack, r.Owner, since)
+		return fmt.Sprintf("%s, %s booted %s of the key %s, and runs only that, hidden from its hosts and without a login; the owner can still read the volumes, change secret files and ship another release%s.",
+			trust, who, pack, r.Owner, since)
 	}
-	return fmt.Sprintf("%s, %s booted %s of the key %s, hidden from its hosts; the owner can still log in, read everything and change what runs%s.", trust, who, pack, r.Owner, since)
+	return fmt.Sprintf("%s, %s booted %s of the key %s, hidden from its hosts; the owner can still log in, read everything and change what runs%s.",
+		trust, who, pack, r.Owner, since)
 }

@@ -134,7 +134,8 @@ func (r *Report) Conclusion() string {
 	case r.Fields != nil:
 		return "A real processor has signed these fields; that shows neither what they stand for nor that the guest still runs."
 	case r.Instance == "" && isRebuilt:
-		return fmt.Sprintf("The key %s signed exactly these files, and %s gives them from its unchecked inputs; that does not show that any node runs them.", r.Author, source)
+		return fmt.Sprintf("The key %s signed exactly these files, and %s gives them from its unchecked inputs; that does not show that any node runs them.",
+			r.Author, source)
 	case r.Instance == "":
 		return fmt.Sprintf("The key %s signed exactly these files; that shows neither their source nor that any node runs them.", r.Author)
 	}

@@ -44,7 +44,8 @@ func CheckInvite(r api.InviteRequest) ([]stmt.Role, error) {
 	case q != api.Quota{} && len(roles) > 0 && !slices.ContainsFunc(roles, func(r stmt.Role) bool { return r != stmt.RoleNode }):
 		return nil, api.Problemf(api.ExitUsage, "a quota limits owners, but this invite admits no owners").WithHint("add --role owner, or omit the quota")
 	case !r.Public && (r.Budget != 0 || r.Limit != 0):
-		return nil, api.Problemf(api.ExitUsage, "only a public ticket has a budget of state and its own limit of members").WithHint("add --public, or omit --max-state and --max-members")
+		return nil, api.Problemf(api.ExitUsage, "only a public ticket has a budget of state and its own limit of members").
+			WithHint("add --public, or omit --max-state and --max-members")
 	}
 	return roles, nil
 }

@@ -66,7 +66,8 @@ func (r Rules) Forget(ctx context.Context, node stmt.Key, dropBases bool) error 
 		return api.Problemf(api.ExitUsage, "the network %q is open: it cannot exclude anybody", r.Network).
 			WithHint("a node that has been dead for a week is ignored automatically")
 	case node == r.Node:
-		return api.Problemf(api.ExitUsage, "%s is the node that form is connected to, and a node cannot forget itself", node).WithHint("run form node drain, and then form node leave")
+		return api.Problemf(api.ExitUsage, "%s is the node that form is connected to, and a node cannot forget itself", node).
+			WithHint("run form node drain, and then form node leave")
 	case v.Revoked(node) && (!dropBases || len(bases) == 0):
 		return nil
 	case !v.Revoked(node) && !v.IsMember(node, stmt.RoleNode):
@@ -116,7 +117,8 @@ func (r Rules) setBudget(ctx context.Context, key stmt.Key, req api.AdmitRequest
 	asksMore := req.Role != "" || req.Fence != nil || req.Quota != (api.Quota{})
 	isOwnKey := key == v.Root() || key == r.Node || key == r.Founder
 	if asksMore || isOwnKey || !v.Public() {
-		return api.Problemf(api.ExitUsage, "a request with a budget has no role, fence or quota, and is about a member of a public network other than the root key and its holder")
+		return api.Problemf(api.ExitUsage,
+			"a request with a budget has no role, fence or quota, and is about a member of a public network other than the root key and its holder")
 	}
 	if budget := *req.Budget; budget != 0 {
 		if err := checkBudget(budget); err != nil {

@@ -41,7 +41,10 @@ func parseIngressRecord(n *crdt.Node) (ingressRecord, bool) {
 	if !ok {
 		return ingressRecord{}, false
 	}
-	f := ingressRecord{node: n.Key, labels: n.Labels, address: externalAddress(n.Addrs), http: parsePort(n.Labels[nodelabel.IngressHTTP]), https: parsePort(n.Labels[nodelabel.IngressHTTPS])}
+	f := ingressRecord{
+		node: n.Key, labels: n.Labels, address: externalAddress(n.Addrs),
+		http: parsePort(n.Labels[nodelabel.IngressHTTP]), https: parsePort(n.Labels[nodelabel.IngressHTTPS]),
+	}
 	if shared != nodelabel.NoDomain && nodelabel.IsValidDomain(shared) {
 		f.domain = shared
 	}

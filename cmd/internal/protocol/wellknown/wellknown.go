@@ -128,7 +128,9 @@ func (a Address) unreachable(err error) error {
 	if u, ok := errors.AsType[*url.Error](err); ok {
 		err = u.Err
 	}
-	e := &Error{Text: fmt.Sprintf("cannot get the ticket from %s: %v", a.URL(), err), Hint: "check the name, and that this machine reaches that server", Unreachable: true}
+	e := &Error{
+		Text: fmt.Sprintf("cannot get the ticket from %s: %v", a.URL(), err), Hint: "check the name, and that this machine reaches that server", Unreachable: true,
+	}
 	invalid, _ := errors.AsType[x509.CertificateInvalidError](err)
 	switch _, isTLS := errors.AsType[*tls.CertificateVerificationError](err); {
 	case errors.Is(err, context.DeadlineExceeded):

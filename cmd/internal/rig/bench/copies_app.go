@@ -37,7 +37,8 @@ func (o *owner) buildApp(ctx context.Context, formfile string) (string, error) {
 	if err != nil {
 		return "", err
 	}
-	if err := errors.Join(os.WriteFile(filepath.Join(dir, "Formfile"), []byte(formfile), 0o644), os.WriteFile(filepath.Join(dir, "load.py"), loadScript, 0o644)); err != nil {
+	if err := errors.Join(os.WriteFile(filepath.Join(dir, "Formfile"), []byte(formfile), 0o644),
+		os.WriteFile(filepath.Join(dir, "load.py"), loadScript, 0o644)); err != nil {
 		return "", err
 	}
 	// The build needs Debian's archive, and no node.

@@ -125,10 +125,12 @@ func startMirror(ctx context.Context, m *monitor, there *env) (stop func(), err 
 		})
 	}
 	if err == nil {
-		err = m.run("blockdev-add", object{"driver": "nbd", "node-name": "target", "discard": "unmap", "server": object{"type": "inet", "host": there.Address, "port": port}}, nil)
+		err = m.run("blockdev-add",
+			object{"driver": "nbd", "node-name": "target", "discard": "unmap", "server": object{"type": "inet", "host": there.Address, "port": port}}, nil)
 	}
 	if err == nil {
-		err = m.run("blockdev-mirror", object{"job-id": "mirror", "device": guestwire.VolumesSerial, "target": "target", "sync": "full", "copy-mode": "write-blocking"}, nil)
+		err = m.run("blockdev-mirror",
+			object{"job-id": "mirror", "device": guestwire.VolumesSerial, "target": "target", "sync": "full", "copy-mode": "write-blocking"}, nil)
 	}
 	if err == nil {
 		err = m.awaitMirror(ctx)
@@ -150,7 +152,8 @@ func addMonitors(e *env) error {
 		return err
 	}
 	dir, bin := monitorDir(e), filepath.Join(e.Dir, "bin")
-	script := fmt.Sprintf("#!/bin/sh\ncase \"$*\" in *serial=%s*) set -- \"$@\" -qmp \"unix:%s/$$,server=on,wait=off\" ;; esac\nexec %q \"$@\"\n", guestwire.VolumesSerial, dir, qemu)
+	script := fmt.Sprintf("#!/bin/sh\ncase \"$*\" in *serial=%s*) set -- \"$@\" -qmp \"unix:%s/$$,server=on,wait=off\" ;; esac\nexec %q \"$@\"\n",
+		guestwire.VolumesSerial, dir, qemu)
 	e.Environ = append(e.Environ, "PATH="+bin+":"+os.Getenv("PATH"))
 	// QEMU runs as another user.
 	return errors.Join(os.Chmod(e.Dir, 0o711), os.Mkdir(dir, 0o700), os.Chmod(dir, 0o733|os.ModeSticky),

@@ -17,7 +17,8 @@ type rejoinCost struct{ seconds, bytes, holderMiB, standbyMiB float64 }
 func benchRejoin(ctx context.Context, e *env) (map[string]float64, error) {
 	roomy, image := *e, filepath.Join(e.Dir, "image")
 	roomy.Dir = filepath.Join(e.Dir, "mnt")
-	if err := errors.Join(os.Mkdir(roomy.Dir, 0o700), runIn(ctx, ".", "mkfs.ext4", "-q", "-T", "largefile", "-E", "lazy_itable_init=1,lazy_journal_init=1", image, "1T")); err != nil {
+	if err := errors.Join(os.Mkdir(roomy.Dir, 0o700),
+		runIn(ctx, ".", "mkfs.ext4", "-q", "-T", "largefile", "-E", "lazy_itable_init=1,lazy_journal_init=1", image, "1T")); err != nil {
 		return nil, err
 	}
 	if err := runIn(ctx, ".", "mount", "-o", "loop,noinit_itable", image, roomy.Dir); err != nil {
@@ -76,7 +77,8 @@ func measureRejoins(ctx context.Context, s *swarm, gibibytes int) (_ rejoinCost,
 		}
 		bytes, holderMiB, standbyMiB = append(bytes, received), append(holderMiB, shim), append(standbyMiB, daemon)
 	}
-	s.e.logf("copies: rejoins at %d GiB: %.2f s, %.0f bytes; memory of the holder's shim %.1f MiB, of the standby's formd %.1f MiB", gibibytes, seconds, bytes, holderMiB, standbyMiB)
+	s.e.logf("copies: rejoins at %d GiB: %.2f s, %.0f bytes; memory of the holder's shim %.1f MiB, of the standby's formd %.1f MiB",
+		gibibytes, seconds, bytes, holderMiB, standbyMiB)
 	return rejoinCost{median(seconds), median(bytes), median(holderMiB), median(standbyMiB)}, nil
 }
 

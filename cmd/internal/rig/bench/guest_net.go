@@ -123,7 +123,8 @@ func buildUntuned(ctx context.Context, e *env, program string) error {
 	if err := runIn(ctx, ".", "git", "archive", "-o", archive, untunedCommit); err != nil {
 		return err
 	}
-	if err := errors.Join(os.MkdirAll(main, 0o700), os.WriteFile(filepath.Join(main, "main.go"), []byte(untunedMain), 0o600), runIn(ctx, tree, "tar", "-xf", archive)); err != nil {
+	if err := errors.Join(os.MkdirAll(main, 0o700), os.WriteFile(filepath.Join(main, "main.go"), []byte(untunedMain), 0o600),
+		runIn(ctx, tree, "tar", "-xf", archive)); err != nil {
 		return err
 	}
 	return runIn(ctx, main, "go", "build", "-o", program, ".")

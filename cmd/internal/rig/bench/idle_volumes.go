@@ -50,26 +50,27 @@ func measureIdleVolumes(ctx context.Context, outer env, commit string, counts ..
 			return nil, err
 		}
 		costs := map[int]idleCost{}
-		return costs, withSwarm(ctx, e, []string{"--vm-driver", "fake", "--cpus", "256", "--memory", "256G", "--disk", "4096G"}, func(ctx context.Context, s *swarm) error {
-			pack, err := s.buildApp(ctx, idleApp+"VOLUME /data 1G\n")
-			err = errors.Join(err, s.growToThree(ctx))
-			var ships errgroup.Group
-			ships.SetLimit(20) // the nodes then handle many changes at once
-			for n := 1; n <= slices.Max(counts) && err == nil; n++ {
-				ships.Go(func() error {
-					_, err := s.runForm(ctx, "ship", pack, "--name", fmt.Sprint("app", n), "--replicas", "1", "--wait=") // --no-wait, for both releases
-					return err
-				})
-				if n > 1 && !slices.Contains(counts, n) { // the first ship uploads the pack
-					continue
+		return costs, withSwarm(ctx, e, []string{"--vm-driver", "fake", "--cpus", "256", "--memory", "256G", "--disk", "4096G"},
+			func(ctx context.Context, s *swarm) error {
+				pack, err := s.buildApp(ctx, idleApp+"VOLUME /data 1G\n")
+				err = errors.Join(err, s.growToThree(ctx))
+				var ships errgroup.Group
+				ships.SetLimit(20) // the nodes then handle many changes at once
+				for n := 1; n <= slices.Max(counts) && err == nil; n++ {
+					ships.Go(func() error {
+						_, err := s.runForm(ctx, "ship", pack, "--name", fmt.Sprint("app", n), "--replicas", "1", "--wait=") // --no-wait, for both releases
+						return err
+					})
+					if n > 1 && !slices.Contains(counts, n) { // the first ship uploads the pack
+						continue
+					}
+					if err = ships.Wait(); err == nil && n > 1 {
+						costs[n], err = s.measureIdleCost(ctx, n)
+						e.logf("%s: %d volumes cost all nodes %.1f kB/s, and %.1f %% of a core", filepath.Base(e.Bin), n, costs[n].bytes/1e3, costs[n].cpu*100)
+					}
 				}
-				if err = ships.Wait(); err == nil && n > 1 {
-					costs[n], err = s.measureIdleCost(ctx, n)
-					e.logf("%s: %d volumes cost all nodes %.1f kB/s, and %.1f %% of a core", filepath.Base(e.Bin), n, costs[n].bytes/1e3, costs[n].cpu*100)
-				}
-			}
-			return err
-		})
+				return err
+			})
 	})
 }
 

@@ -103,7 +103,8 @@ func (l *lab) timeMeshPackets(ctx context.Context, app, db *tappedVM, name strin
 		return err
 	}, app, db)
 	packets := float64(arrived.Load())
-	l.e.logf("mesh, %s: %.0f Mbit/s, %.1f µs a packet, %.0f of %d arrived", name, packets*1280*8/1e6/duration.Seconds(), used.Seconds()*1e6/packets, packets, sent*meshBurst)
+	l.e.logf("mesh, %s: %.0f Mbit/s, %.1f µs a packet, %.0f of %d arrived",
+		name, packets*1280*8/1e6/duration.Seconds(), used.Seconds()*1e6/packets, packets, sent*meshBurst)
 	if packets < float64(sent*meshBurst)/2 {
 		err = errors.Join(err, errors.New("most packets were lost"))
 	}

@@ -104,7 +104,9 @@ func meshRate(ctx context.Context, e *env, variant string) (rate float64, err er
 		if variant != meshAlone && variant != meshProgram && variant != meshOurs {
 			at = carrier.Address(o.peerID())
 		}
-		if err := v.device.Configure([]wgtypes.PeerConfig{{PublicKey: o.key.PublicKey(), Endpoint: net.UDPAddrFromAddrPort(at), AllowedIPs: wgtest.Routes(o.address)}}); err != nil {
+		if err := v.device.Configure([]wgtypes.PeerConfig{{
+			PublicKey: o.key.PublicKey(), Endpoint: net.UDPAddrFromAddrPort(at), AllowedIPs: wgtest.Routes(o.address),
+		}}); err != nil {
 			return 0, err
 		}
 	}

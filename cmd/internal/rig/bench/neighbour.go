@@ -102,7 +102,8 @@ func benchNeighbour(ctx context.Context, e *env) (out map[string]float64, err er
 				return err
 			}
 			const mib = 1 << 20
-			e.logf("neighbour, %s: they send %.2f and %.2f MiB/s, and write %.1f and %.1f MiB/s", phase.name, got.sent[0]/mib, got.sent[1]/mib, got.written[0]/mib, got.written[1]/mib)
+			e.logf("neighbour, %s: they send %.2f and %.2f MiB/s, and write %.1f and %.1f MiB/s",
+				phase.name, got.sent[0]/mib, got.sent[1]/mib, got.written[0]/mib, got.written[1]/mib)
 		}
 		return nil
 	})

@@ -69,7 +69,9 @@ func timeSandbox(ctx context.Context, o *owner, spares int) (seconds float64, er
 		if err != nil {
 			return nil, err
 		}
-		r.Header = http.Header{"Content-Type": {"application/" + format}, "X-Api-Key": {at["api_key"]}, "E2b-Sandbox-Id": {box.SandboxID}, "X-Access-Token": {box.EnvdAccessToken}}
+		r.Header = http.Header{
+			"Content-Type": {"application/" + format}, "X-Api-Key": {at["api_key"]}, "E2b-Sandbox-Id": {box.SandboxID}, "X-Access-Token": {box.EnvdAccessToken},
+		}
 		answer, err := http.DefaultClient.Do(r)
 		if err != nil {
 			return nil, err

@@ -67,7 +67,8 @@ func benchSleep(ctx context.Context, e *env) (map[string]float64, error) {
 	if err != nil {
 		return nil, err
 	}
-	e.logf("vm-sleep: first page after %.2f s, from a bare QEMU after %.2f s, and from a template after %.2f s; %.0f MiB asleep, and %.0f MiB awake", wake.answer, restores, pack.answer, asleep, awake)
+	e.logf("vm-sleep: first page after %.2f s, from a bare QEMU after %.2f s, and from a template after %.2f s; %.0f MiB asleep, and %.0f MiB awake",
+		wake.answer, restores, pack.answer, asleep, awake)
 	return map[string]float64{
 		"vm-wake-ratio": median(wake.answer) / median(pack.answer), "vm-wake-bare-ratio": median(wake.answer) / median(restores),
 		"vm-sleep-memory-ratio": median(asleep) / median(awake),

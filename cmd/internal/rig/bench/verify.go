@@ -66,7 +66,8 @@ func makeAttestedChain() ([]byte, error) {
 		host := w.ReplicaHost(node, slot)
 		host.Processor, host.Boot.CommandLine = processor, base.Runtime.CommandLineFor(true)
 		claim := crdt.Claim{Instance: w.Instance, Owner: w.Spec().Owner, Slot: slot, Phase: crdt.ClaimRunning, Pack: pack, Accel: "kvm"}
-		signed, err := crdt.NewRegisters(custodytest.PrivateKey(node), c.Network(), 1).Claims(crdt.NewState(c.Network(), stmt.Key{}, crdt.NewModel()), []crdt.Claim{claim})
+		signed, err := crdt.NewRegisters(custodytest.PrivateKey(node), c.Network(), 1).
+			Claims(crdt.NewState(c.Network(), stmt.Key{}, crdt.NewModel()), []crdt.Claim{claim})
 		w.Must(err)
 		c.Statements, c.Evidence = append(c.Statements, signed[0].Statement().Raw), append(c.Evidence, w.Launch(host).Request.Evidence)
 	}

@@ -151,7 +151,8 @@ func (x *explainer) explainVacant(e *SlotWhy, s *appspec.Spec, claims []crdt.Cla
 	case stranded && !x.World.MayRun(s, node):
 		e.addLine("it %s", awaitedVolumesText(x.World, s, node).text)
 	case stranded:
-		e.addLine("it waits for %s, which has its data; form restore gives a backup to another node; to start empty on another node, remove that node from the network: form node forget %s", x.World.NodeName(node), x.World.NodeName(node))
+		e.addLine("it waits for %s, which has its data; form restore gives a backup to another node; to start empty on another node, remove that node from the network: form node forget %s",
+			x.World.NodeName(node), x.World.NodeName(node))
 	case len(next.Turns) == 0:
 		e.addLine("no node can run it: every eligible node already has a replica, has failed to run one, or has no room")
 	default:

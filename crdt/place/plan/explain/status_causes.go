@@ -64,7 +64,10 @@ func votersWithoutKeys(w world.World, s *appspec.Spec) cause {
 	if 2*able > len(s.Voters) {
 		return cause{}
 	}
-	return cause{codes.Ready, fmt.Sprintf("only %d of its %d voters can run confidential guests, so each start needs form secret sync %s; choose others with --voters", able, len(s.Voters), s.Name)}
+	return cause{
+		codes.Ready, fmt.Sprintf("only %d of its %d voters can run confidential guests, so each start needs form secret sync %s; choose others with --voters",
+			able, len(s.Voters), s.Name),
+	}
 }
 
 // whyNotUndone completes the status of a replica that is not ready. It is empty unless the replica is stranded.

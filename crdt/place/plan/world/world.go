@@ -92,7 +92,10 @@ func (w World) WithCaches() World {
 
 // Of builds a World from a view. It includes the claims of self even on unknown instances.
 func Of(v *crdt.View, self stmt.Key, dead map[stmt.Key]time.Duration) World {
-	w := World{Nodes: v.Nodes(), Show: v.ShowNode, Claims: map[string][]crdt.Claim{}, Members: v.Admissions(), MayRun: v.MayRun, Quota: v.Quota, Deleted: v.Deleted, Admitted: v.OwnerAllowed, Dead: dead}
+	w := World{
+		Nodes: v.Nodes(), Show: v.ShowNode, Claims: map[string][]crdt.Claim{}, Members: v.Admissions(),
+		MayRun: v.MayRun, Quota: v.Quota, Deleted: v.Deleted, Admitted: v.OwnerAllowed, Dead: dead,
+	}
 	w.Stranded, w.Secrets, w.AmongStrangers = v.Stranded, v.Secrets, v.Open() || v.Public()
 	w.RemovedHosts = v.RemovedHosts
 	w.Device = func(owner, key stmt.Key) string {

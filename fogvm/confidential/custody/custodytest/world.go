@@ -148,7 +148,9 @@ func (w *World) NewPack(layer, runtime, confidential string, ports ...string) st
 		sum := sha256.Sum256([]byte(kind + text))
 		hash, err := multihash.Encode(sum[:], multihash.SHA2_256)
 		w.Must(err)
-		return rootnode.Entry{Kind: kind, Root: cid.NewCidV1(cid.Raw, hash), Size: 4096, SHA256: sum[:], Verity: sum[:], Format: "raw", Chunker: rootnode.DefaultChunker}
+		return rootnode.Entry{
+			Kind: kind, Root: cid.NewCidV1(cid.Raw, hash), Size: 4096, SHA256: sum[:], Verity: sum[:], Format: "raw", Chunker: rootnode.DefaultChunker,
+		}
 	}
 	author := PrivateKey("owner").Public().(ed25519.PublicKey)
 	base := rootnode.Base{

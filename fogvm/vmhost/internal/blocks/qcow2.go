@@ -136,7 +136,9 @@ func createAndFill(path string, size int64, fill func(*File) error) error {
 
 // importBlocks copies into b the blocks that differ from below. place returns a block's offset in
 // from, if it is there. QEMU also reports free space as changed when a guest trims it again.
-func (b *File) importBlocks(ctx context.Context, from *os.File, place func(int64) (at int64, there bool, err error), whole bool, below Stack, taken func(at int64) error) error {
+func (b *File) importBlocks(
+	ctx context.Context, from *os.File, place func(int64) (at int64, there bool, err error), whole bool, below Stack, taken func(at int64) error,
+) error {
 	old, now, empty := make([]byte, Size), make([]byte, Size), make([]byte, Size)
 	for i := range blockCount(b.size) {
 		if ctx.Err() != nil {

@@ -131,7 +131,10 @@ func (s *Store) takeCheckpoint(ctx context.Context, c Checkpoint, mode copyMode)
 	if c.Auto == "" && asked >= MaxCheckpoints {
 		return false, fmt.Errorf("the limit of %d checkpoints is reached: delete one", asked)
 	}
-	job := copyJob{replica: replica, dir: filepath.Join(dir, checkpointsDir, newCheckpoint), ask: CopyRequest{Mark: rand.Text(), Stop: mode&copyAfterStop != 0, Background: c.Auto == AutoPeriodic}}
+	job := copyJob{
+		replica: replica, dir: filepath.Join(dir, checkpointsDir, newCheckpoint),
+		ask: CopyRequest{Mark: rand.Text(), Stop: mode&copyAfterStop != 0, Background: c.Auto == AutoPeriodic},
+	}
 	job.replica.ID = c.VM
 	withDisk := mode&copyWithDisk != 0 && replica.DiskBytes > 0
 	if !withDisk || replica.VolumeBytes > 0 {

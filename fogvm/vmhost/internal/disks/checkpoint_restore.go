@@ -67,7 +67,8 @@ func (s *Store) RequestRestoreWithDisk(id, name string, to DiskTarget) error {
 			return fmt.Errorf("%w: the restart that has begun restores checkpoint %s", ErrRestoreInProgress, note.ReturnTo)
 		}
 		if ago < restoreSignTimeout {
-			return fmt.Errorf("%w, to checkpoint %s; if that command was interrupted, try again in %s", ErrRestoreInProgress, note.ReturnTo, (restoreSignTimeout - ago).Round(time.Second))
+			return fmt.Errorf("%w, to checkpoint %s; if that command was interrupted, try again in %s",
+				ErrRestoreInProgress, note.ReturnTo, (restoreSignTimeout - ago).Round(time.Second))
 		}
 	}
 	if name == "" && note.restoreRequest == (restoreRequest{}) {

@@ -116,7 +116,9 @@ func (s *Store) PrepareVolumes(ctx context.Context, vm Start) (size uint64, err 
 	if note.Owner != "" && vm.Owner != "" && note.Owner != vm.Owner {
 		return 0, fmt.Errorf("the volumes of %s belong to another owner", vm.ID)
 	}
-	want := volumesNote{VM: vm.ID, Owner: cmp.Or(vm.Owner, note.Owner), Name: vm.Hostname, Pack: vm.Pack, From: note.From, Secrets: note.Secrets, Birth: note.Birth}
+	want := volumesNote{
+		VM: vm.ID, Owner: cmp.Or(vm.Owner, note.Owner), Name: vm.Hostname, Pack: vm.Pack, From: note.From, Secrets: note.Secrets, Birth: note.Birth,
+	}
 	if !exists(filepath.Join(dir, DiskFile)) {
 		want.Birth = rand.Text()
 	}

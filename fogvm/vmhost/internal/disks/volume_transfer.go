@@ -67,7 +67,9 @@ func (s *Store) takeOverVolumes(ctx context.Context, id string) error {
 		note.For = ""
 		return errors.Join(err, saveVolumesNote(from, note))
 	}
-	if err := s.moveToCheckpoint(partPaths{volumesPart: filepath.Join(dir, DiskFile)}, from, Checkpoint{VM: id, Why: "saved before a restore from the deleted instance " + note.Name}); err != nil {
+	if err := s.moveToCheckpoint(partPaths{volumesPart: filepath.Join(dir, DiskFile)}, from, Checkpoint{
+		VM: id, Why: "saved before a restore from the deleted instance " + note.Name,
+	}); err != nil {
 		return err
 	}
 	durable.CrashPoint("saved the current volumes as a checkpoint")

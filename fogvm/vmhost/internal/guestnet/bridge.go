@@ -40,7 +40,10 @@ func (b *Bridge) Check() error {
 	link, err := netlink.LinkByName(b.Name)
 	switch {
 	case errors.As(err, new(netlink.LinkNotFoundError)):
-		return &BridgeError{fmt.Sprintf("this machine has no bridge %s", b.Name), "use --bridge to choose an existing bridge, or create this one: sudo " + bridgeScript() + " " + b.Name + " --fix"}
+		return &BridgeError{
+			fmt.Sprintf("this machine has no bridge %s", b.Name),
+			"use --bridge to choose an existing bridge, or create this one: sudo " + bridgeScript() + " " + b.Name + " --fix",
+		}
 	case err != nil:
 		return fmt.Errorf("find bridge %s: %w", b.Name, err)
 	case link.Type() != "bridge":
@@ -56,7 +59,9 @@ func (b *Bridge) Check() error {
 		ip, _ := netip.AddrFromSlice(a.IP.To4())
 		bits, _ := a.Mask.Size()
 		if err := bridgelease.CheckNetwork(netip.PrefixFrom(ip, bits), b.Mesh); err != nil {
-			return &BridgeError{fmt.Sprintf("guests cannot use the bridge %s: %v", b.Name, err), "give the bridge another network, or use --bridge to choose another bridge"}
+			return &BridgeError{
+				fmt.Sprintf("guests cannot use the bridge %s: %v", b.Name, err), "give the bridge another network, or use --bridge to choose another bridge",
+			}
 		}
 	}
 	if _, err := exec.LookPath("nft"); err != nil {
@@ -68,7 +73,9 @@ func (b *Bridge) Check() error {
 		return &BridgeError{fmt.Sprintf("formd may not create network cards on %s: %v", b.Name, err),
 			"run formd as root, in a container with --network host --device /dev/net/tun --cap-add NET_ADMIN --cap-add NET_RAW; or omit --vm-net bridge"}
 	case err != nil:
-		return &BridgeError{fmt.Sprintf("cannot create a network card on %s: %v", b.Name, err), "sudo " + bridgeScript() + " " + b.Name + " shows what the bridge lacks"}
+		return &BridgeError{
+			fmt.Sprintf("cannot create a network card on %s: %v", b.Name, err), "sudo " + bridgeScript() + " " + b.Name + " shows what the bridge lacks",
+		}
 	}
 	return nil
 }

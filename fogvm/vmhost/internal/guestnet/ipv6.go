@@ -43,7 +43,8 @@ func encodeHeaders6(frame []byte, from netip.Addr, protocol tcpip.TransportProto
 	header.Ethernet(frame).Encode(&header.EthernetFields{SrcAddr: gatewayLink, DstAddr: tcpip.LinkAddress(guestMAC[:]), Type: header.IPv6ProtocolNumber})
 	ip := header.IPv6(frame[header.EthernetMinimumSize:])
 	ip.Encode(&header.IPv6Fields{
-		PayloadLength: uint16(len(ip) - header.IPv6MinimumSize), HopLimit: 64, TransportProtocol: protocol, SrcAddr: tcpip.AddrFrom16(from.As16()), DstAddr: guestAddress6,
+		PayloadLength: uint16(len(ip) - header.IPv6MinimumSize), HopLimit: 64,
+		TransportProtocol: protocol, SrcAddr: tcpip.AddrFrom16(from.As16()), DstAddr: guestAddress6,
 	})
 	return ip
 }

@@ -44,7 +44,9 @@ type reply struct {
 }
 
 // sentinels are the errors that callers decide by.
-var sentinels = map[string]error{"sealed": disklog.ErrSealed, "ahead": disklog.ErrAhead, "closed": disklog.ErrClosed, "full": syscall.ENOSPC, "failed": syscall.EIO}
+var sentinels = map[string]error{
+	"sealed": disklog.ErrSealed, "ahead": disklog.ErrAhead, "closed": disklog.ErrClosed, "full": syscall.ENOSPC, "failed": syscall.EIO,
+}
 
 type remoteError struct{ reply }
 

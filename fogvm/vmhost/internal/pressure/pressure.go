@@ -125,7 +125,9 @@ func (j *Judge) chooseSleepers(now time.Duration, h Host, guests []Guest) (ids [
 		return nil
 	}
 	further := (now - j.roomyAt) / step
-	for _, g := range slices.SortedFunc(slices.Values(guests), func(a, b Guest) int { return cmp.Or(cmp.Compare(b.awakeFor, a.awakeFor), cmp.Compare(a.ID, b.ID)) }) {
+	for _, g := range slices.SortedFunc(slices.Values(guests), func(a, b Guest) int {
+		return cmp.Or(cmp.Compare(b.awakeFor, a.awakeFor), cmp.Compare(a.ID, b.ID))
+	}) {
 		switch {
 		case g.unreserved == 0:
 		case excess > 0:

@@ -10,7 +10,9 @@ import (
 )
 
 func NewMeter(vm vmspec.VM, source string) *meter.Meter {
-	return meter.New(meter.Reading{Source: source, VM: vm.ID, Owner: vm.OwnerKey, Name: vm.Guest.Hostname, Pack: vm.Pack, VCPU: vm.VCPU, MemoryBytes: vm.MemoryBytes})
+	return meter.New(meter.Reading{
+		Source: source, VM: vm.ID, Owner: vm.OwnerKey, Name: vm.Guest.Hostname, Pack: vm.Pack, VCPU: vm.VCPU, MemoryBytes: vm.MemoryBytes,
+	})
 }
 
 func LogStartOf(vm vmspec.VM) vmlog.Start {

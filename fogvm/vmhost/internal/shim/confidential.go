@@ -47,7 +47,8 @@ func (s *shim) passDiskVerdict(g guestwire.Status) {
 
 // errFirmwareSilent explains a confidential guest that has never answered. It has no console that could.
 func errFirmwareSilent(within time.Duration) error {
-	return codes.BootFailed.Wrap(fmt.Errorf("%s within %v: its firmware stops in silence if the kernel, the initramfs or the command line differs from its base's", shimwire.EndedNoBoot, within))
+	return codes.BootFailed.Wrap(fmt.Errorf("%s within %v: its firmware stops in silence if the kernel, the initramfs or the command line differs from its base's",
+		shimwire.EndedNoBoot, within))
 }
 
 // confidentialEnd returns why a confidential guest has ended its VM, or nil for a reboot. It has no console, so

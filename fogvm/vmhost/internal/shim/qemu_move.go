@@ -111,7 +111,9 @@ func (m *qemuProcess) beginMigration(ctx context.Context, name string, other mem
 }
 
 // requestMigration configures QEMU's migration, and starts it with the QMP command name. QEMU gets file as fdName.
-func (m *qemuProcess) requestMigration(ctx context.Context, name string, capabilities []map[string]any, parameters map[string]any, fdName string, file *os.File) error {
+func (m *qemuProcess) requestMigration(
+	ctx context.Context, name string, capabilities []map[string]any, parameters map[string]any, fdName string, file *os.File,
+) error {
 	if err := m.qmp.ExecuteWith(ctx, "migrate-set-capabilities", map[string]any{"capabilities": capabilities}, nil); err != nil {
 		return err
 	}

@@ -44,7 +44,9 @@ const (
 // Run gives up its privileges before it opens anything of the VM.
 func Run(ctx context.Context, releaseMemory func()) error {
 	ready := keeperwire.TakeReadyPipe()
-	s := &shim{totalTimeout: totalBootTimeout, firstTimeout: firstBootTimeout, stop: make(chan bool, 1), ended: make(chan struct{}), watchers: map[chan struct{}]struct{}{}}
+	s := &shim{
+		totalTimeout: totalBootTimeout, firstTimeout: firstBootTimeout, stop: make(chan bool, 1), ended: make(chan struct{}), watchers: map[chan struct{}]struct{}{},
+	}
 	s.releaseMemory = releaseMemory
 	signals := keeperwire.NotifyOfStopSignals()
 	listener, err := s.confine()

@@ -180,7 +180,9 @@ func (p *Pool) nextToMake(wanted []Recipe) (*poolEntry, error) {
 	if available < templateReserve/2 {
 		p.dropUnused(used, "the host is short of memory", func(*poolEntry) bool { return true })
 	}
-	p.dropUnused(used, "a VM has filled its holes, so a new one is smaller", func(k *poolEntry) bool { return k.made.allocatedBytes() > k.madeBytes+int64(k.VM.MemoryBytes/2) })
+	p.dropUnused(used, "a VM has filled its holes, so a new one is smaller", func(k *poolEntry) bool {
+		return k.made.allocatedBytes() > k.madeBytes+int64(k.VM.MemoryBytes/2)
+	})
 	for _, r := range wanted {
 		k, size, limit := p.entries[r.Key], r.VM.MemoryBytes, total/templateShare
 		if k.made != nil || now.Before(k.due) {

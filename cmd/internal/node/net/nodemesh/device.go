@@ -252,7 +252,8 @@ func (m *Mesh) configureLink() {
 	m.mu.Lock()
 	c := link.Config{Name: m.host.name, MTU: meshMTU, Addresses: []netip.Addr{m.address6}, Prefixes: m.addressPrefixes(), Host: true, NoIPv6: func() {
 		m.noIPv6.Do(func() {
-			m.log.Warn("IPv6 is disabled on this host, so its mesh interface has only IPv4", "interface", m.host.name, "hint", "enable it with sysctl net.ipv6.conf.all.disable_ipv6=0")
+			m.log.Warn("IPv6 is disabled on this host, so its mesh interface has only IPv4",
+				"interface", m.host.name, "hint", "enable it with sysctl net.ipv6.conf.all.disable_ipv6=0")
 		})
 	}}
 	if m.address4.IsValid() {

@@ -124,7 +124,9 @@ type State interface {
 // when the node record must be published again.
 func (m *Mesh) Run(ctx context.Context, state State, vms VMs, dead func() map[stmt.Key]time.Duration, changed func()) error {
 	self := m.cfg.Identity.NodeKey()
-	stations := &guestStations{self: self, vms: vms, watch: state.Watch, statements: state.MeshStatements, dead: dead, set: m.setGuests, send: m.carrier.SendAll, log: m.log}
+	stations := &guestStations{
+		self: self, vms: vms, watch: state.Watch, statements: state.MeshStatements, dead: dead, set: m.setGuests, send: m.carrier.SendAll, log: m.log,
+	}
 	g, ctx := errgroup.WithContext(ctx)
 	g.Go(func() error { return m.carrier.Run(ctx) })
 	g.Go(func() error { return m.runDevice(ctx, state.Watch(ctx), self, dead, changed) })

@@ -46,7 +46,10 @@ type appliedRoutes struct {
 func (s *Server) openNames(c ingress.Config) {
 	server, _ := s.cfg.Settings.ResolverAddress()
 	dns := sitedns.NewResolver(server)
-	n := &siteNames{dialer: c.Dialer, holdersFile: filepath.Join(s.cfg.Settings.Data, "ingress") + "/holders.json", isSaved: true, http: listenAddress(c.HTTP), https: listenAddress(c.HTTPS)}
+	n := &siteNames{
+		dialer: c.Dialer, holdersFile: filepath.Join(s.cfg.Settings.Data, "ingress") + "/holders.json",
+		isSaved: true, http: listenAddress(c.HTTP), https: listenAddress(c.HTTPS),
+	}
 	n.applied.Store(&appliedRoutes{replaced: make(chan struct{})})
 	n.resolver = &siteResolver{
 		lookup: dns.LookupAddresses, proxies: c.TrustedProxies,
@@ -54,7 +57,8 @@ func (s *Server) openNames(c ingress.Config) {
 		domains: s.cfg.Settings.IngressDomain, isOwnDomain: func(name string) bool { return !n.applied.Load().OwnHosts[name].IsZero() },
 	}
 	n.prover = sitedns.NewProver(sitedns.Config{
-		LookupTXT: dns.LookupTXT, File: filepath.Join(s.cfg.Settings.Data, "ingress") + "/proofs.json", OnChange: func() { wakeup.Send(s.rebuild) }, Logger: s.cfg.Logger,
+		LookupTXT: dns.LookupTXT, File: filepath.Join(s.cfg.Settings.Data, "ingress") + "/proofs.json",
+		OnChange: func() { wakeup.Send(s.rebuild) }, Logger: s.cfg.Logger,
 	})
 	var err error
 	if n.holders, err = routes.LoadHolders(n.holdersFile); err != nil {

@@ -93,7 +93,8 @@ func (n *siteResolver) checkResolvesHere(ctx context.Context, name string) error
 	case n.includesOwnAddress(at), n.isProxied(ctx, name):
 		return nil
 	case n.isMeantForHere(name) && slices.ContainsFunc(at, isWithin(config.CloudflareNetworks)):
-		return fmt.Errorf("%w: it resolves to Cloudflare's proxy; turn that off, or give this node the setting ingress-trusted-proxy=cloudflare", ingress.ErrResolvesElsewhere)
+		return fmt.Errorf("%w: it resolves to Cloudflare's proxy; turn that off, or give this node the setting ingress-trusted-proxy=cloudflare",
+			ingress.ErrResolvesElsewhere)
 	case !slices.ContainsFunc(own, isPublic) && slices.ContainsFunc(at, isPublic) && n.isMeantForHere(name):
 		// A node behind a NAT may not know its public address.
 		return nil

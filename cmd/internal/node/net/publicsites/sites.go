@@ -80,7 +80,9 @@ func New(c Config) (*Server, error) {
 }
 
 func (s *Server) open() (err error) {
-	s.routes = routes.Config{Zones: append([]string{s.cfg.Identity.Full().Zone}, s.cfg.Settings.IngressDomain...), Domains: s.cfg.Settings.IngressDomain, Serves: s.cfg.Terms.ServesSiteOf}
+	s.routes = routes.Config{
+		Zones: append([]string{s.cfg.Identity.Full().Zone}, s.cfg.Settings.IngressDomain...), Domains: s.cfg.Settings.IngressDomain, Serves: s.cfg.Terms.ServesSiteOf,
+	}
 	if s.routes.Low, s.routes.High, err = nodelabel.ParsePorts(s.cfg.Settings.IngressPorts); err != nil {
 		return api.Problemf(api.ExitUsage, "%v", err)
 	}
@@ -135,7 +137,8 @@ func (s *Server) open() (err error) {
 // ACME challenges with the other nodes that those names resolve to.
 func (s *Server) setUpChallenges(cc *ingress.CertConfig) {
 	names := s.names.resolver
-	s.challenges = &challengeExchange{self: s.cfg.Identity.NodeKey(), node: s.cfg.Peers, nodes: func() []crdt.Node { return memberNodes(s.cfg.State.View()) }, names: names, semaphore: make(chan struct{}, maxProofs),
+	s.challenges = &challengeExchange{self: s.cfg.Identity.NodeKey(), node: s.cfg.Peers,
+		nodes: func() []crdt.Node { return memberNodes(s.cfg.State.View()) }, names: names, semaphore: make(chan struct{}, maxProofs),
 		begun: func(ctx context.Context, name string) []byte { return s.certificates.PendingChallenge(ctx, name) }}
 	s.challenges.isOperators = s.isOperatorsNode
 	cc.CheckDNS, cc.IsProxied, cc.FetchChallenges = names.checkResolvesHere, names.isProxied, s.challenges.fetchProofs

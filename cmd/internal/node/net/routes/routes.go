@@ -168,7 +168,9 @@ func (b *builder) addInstance(spec *appspec.Spec, isUnique bool) {
 	if len(reach.PublicPorts(spec)) == 0 && len(spec.Domains) == 0 {
 		return
 	}
-	a := &app{spec: spec, replicas: b.backendReplicas(spec), isChanging: reach.IsChanging(b.s, *spec), isOperators: slices.Contains(b.c.PriorityOwners, spec.Owner)}
+	a := &app{
+		spec: spec, replicas: b.backendReplicas(spec), isChanging: reach.IsChanging(b.s, *spec), isOperators: slices.Contains(b.c.PriorityOwners, spec.Owner),
+	}
 	if b.c.Serves != nil && !b.c.Serves(spec) {
 		for _, r := range a.replicas {
 			b.out.Barred = append(b.out.Barred, r.ID)

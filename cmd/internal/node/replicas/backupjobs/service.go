@@ -274,7 +274,8 @@ func (j *job) dueAt(now time.Time) time.Time {
 func (s *Service) checkOverdue(j *job, now time.Time) {
 	overdue := now.Sub(cmp.Or(j.LastMade, j.Since)) > j.every()+max(j.every()/2, minLateness)
 	if overdue && !j.Overdue {
-		s.cfg.OnEvent(j.replica, KindOverdue, fmt.Sprintf("is overdue with the backup of %s: %s", j.name(), cmp.Or(j.trouble, j.Failure, j.replica.Waits, "it has not finished yet")))
+		s.cfg.OnEvent(j.replica, KindOverdue,
+			fmt.Sprintf("is overdue with the backup of %s: %s", j.name(), cmp.Or(j.trouble, j.Failure, j.replica.Waits, "it has not finished yet")))
 	}
 	if overdue != j.Overdue {
 		j.Overdue, s.unsaved = overdue, true
@@ -325,7 +326,8 @@ func (s *Service) runAttempt(ctx context.Context, j *job, a attempt) {
 	}
 	if out.isNew && out.err == nil {
 		if out.damaged > j.Damaged {
-			s.cfg.OnEvent(j.replica, KindDamaged, fmt.Sprintf("found damage in %d of the earlier backups of %s; to list them: form backups ls %s", out.damaged, j.name(), a.Spec.Name))
+			s.cfg.OnEvent(j.replica, KindDamaged,
+				fmt.Sprintf("found damage in %d of the earlier backups of %s; to list them: form backups ls %s", out.damaged, j.name(), a.Spec.Name))
 		}
 		j.Damaged = out.damaged
 	}

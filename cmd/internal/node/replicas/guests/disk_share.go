@@ -45,7 +45,8 @@ func (v SharedVMs) checkRoom(id string) error {
 	if existing, err := v.Checkpoints(id); err != nil || len(existing) == 0 {
 		return err
 	}
-	return fmt.Errorf("your disks and checkpoints take %s on this node, and its operator allows one owner %s; delete checkpoints first", phrase.Bytes(used), phrase.Bytes(v.Share(owner)))
+	return fmt.Errorf("your disks and checkpoints take %s on this node, and its operator allows one owner %s; delete checkpoints first",
+		phrase.Bytes(used), phrase.Bytes(v.Share(owner)))
 }
 
 // TakeCheckpoint is like that of the Manager, within the owner's share.

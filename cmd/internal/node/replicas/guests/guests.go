@@ -87,11 +87,14 @@ func (g Service) Disks(instance string) []api.Disk {
 	for _, slot := range slots {
 		list, err := g.vms.Checkpoints(appspec.VMID(instance, slot))
 		if err != nil { // an empty list would say that there are none
-			out = append(out, api.Disk{Slot: slot, Name: "(unreadable)", State: api.DiskCheckpoint, Reason: fmt.Sprintf("%v; a standby may have good copies: form move", err)})
+			out = append(out, api.Disk{
+				Slot: slot, Name: "(unreadable)", State: api.DiskCheckpoint, Reason: fmt.Sprintf("%v; a standby may have good copies: form move", err),
+			})
 		}
 		for _, c := range list {
 			out = append(out, api.Disk{
-				Slot: slot, Name: c.Name, State: api.DiskCheckpoint, Bytes: c.Bytes, DiskBytes: c.DiskBytes, Used: c.Used, HasData: true, Since: new(c.Made.UTC()), Reason: c.Why, Pack: c.Pack,
+				Slot: slot, Name: c.Name, State: api.DiskCheckpoint, Bytes: c.Bytes, DiskBytes: c.DiskBytes,
+				Used: c.Used, HasData: true, Since: new(c.Made.UTC()), Reason: c.Why, Pack: c.Pack,
 				BeforeRelease: c.Auto == vmhost.AutoRelease, ReplacedBy: c.ReplacedBy, Damaged: c.Damaged,
 			})
 		}
@@ -149,7 +152,8 @@ func (g Service) Checkpoint(ctx context.Context, owner stmt.Key, instance string
 	case api.CheckpointInherit:
 		err = g.vms.TransferVolumes(r.Name, vm, owner.String())
 	default:
-		return api.Problemf(api.ExitUsage, "%q is not one of %s, %s, %s, %s and %s", r.Verb, api.CheckpointTake, api.CheckpointBind, api.CheckpointReturn, api.CheckpointDrop, api.CheckpointInherit)
+		return api.Problemf(api.ExitUsage, "%q is not one of %s, %s, %s, %s and %s",
+			r.Verb, api.CheckpointTake, api.CheckpointBind, api.CheckpointReturn, api.CheckpointDrop, api.CheckpointInherit)
 	}
 	return checkpointProblem(err)
 }
@@ -200,7 +204,8 @@ func leftVolumes(owner stmt.Key, all []vmhost.UnusedVolumes) (out []api.LeftVolu
 			until = v.Until.UTC()
 		}
 		out = append(out, api.LeftVolumes{
-			ID: v.VM, Name: cmp.Or(v.Name, instance), Slot: slot, Pack: v.Pack, Bytes: v.Bytes, Used: v.Used, Since: &since, Until: &until, Secrets: strings.Fields(v.Secrets),
+			ID: v.VM, Name: cmp.Or(v.Name, instance), Slot: slot, Pack: v.Pack, Bytes: v.Bytes,
+			Used: v.Used, Since: &since, Until: &until, Secrets: strings.Fields(v.Secrets),
 			DiskBytes: v.DiskBytes, Stopping: v.IsStopping, Standby: v.Standby, Origin: v.LastWrite.Origin, Epoch: v.LastWrite.Epoch, Write: v.LastWrite.Seq,
 		})
 	}

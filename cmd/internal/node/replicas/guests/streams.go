@@ -98,7 +98,9 @@ func (g *Streams) dialProblem(req api.ProxyRequest, vm string, err error) error 
 	case starting && (closed || errors.Is(err, vmhost.ErrNotRunning) || errors.Is(err, context.DeadlineExceeded)):
 		return api.Problemf(api.ExitUnreachable, "%s is not open yet: the guest is starting; try again when \"form status %s\" prints SUCCESS", port, name)
 	case closed:
-		return api.Problemf(api.ExitUnreachable, "%s refused the connection: no program in the guest listens on 0.0.0.0:%d; start one that does, or choose another port", port, req.Port).WithCode(codes.PortClosed)
+		return api.Problemf(api.ExitUnreachable,
+			"%s refused the connection: no program in the guest listens on 0.0.0.0:%d; start one that does, or choose another port", port, req.Port).
+			WithCode(codes.PortClosed)
 	}
 	return api.Problemf(api.ExitUnreachable, "%s: %v", port, err)
 }

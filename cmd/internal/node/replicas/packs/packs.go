@@ -154,7 +154,8 @@ func (c *Service) Fetch(ctx context.Context, owner stmt.Key, id string, r api.Fe
 		return c.download(ctx, owner, id, r, progress)
 	}
 	if r.Pin {
-		return api.Problemf(api.ExitNotAllowed, "a member with a budget cannot pin a pack on another's node").WithHint("nodes keep a pack for as long as an instance uses it")
+		return api.Problemf(api.ExitNotAllowed, "a member with a budget cannot pin a pack on another's node").
+			WithHint("nodes keep a pack for as long as an instance uses it")
 	}
 	ctx, stop := context.WithCancel(ctx)
 	defer stop()

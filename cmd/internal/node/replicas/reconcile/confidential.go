@@ -92,7 +92,10 @@ func (r *Reconciler) loadRuntime(ctx context.Context, pack string) (rt runtime, 
 // setLaunch makes vm confidential.
 func (r *Reconciler) setLaunch(vm *vmspec.VM, base *rootnode.Base, l custody.Launch, roots custody.Roots) (err error) {
 	node := r.cfg.Confidential
-	c := &vmspec.Confidential{Simulated: node.TEE == nodelabel.TEESimulated, CBit: node.CBit, ReducedBits: node.ReducedBits, Start: custody.Start{Network: node.Network, Launch: l, Roots: roots}}
+	c := &vmspec.Confidential{
+		Simulated: node.TEE == nodelabel.TEESimulated, CBit: node.CBit, ReducedBits: node.ReducedBits,
+		Start: custody.Start{Network: node.Network, Launch: l, Roots: roots},
+	}
 	if c.Boot, err = custody.BootOf(base, vm.VCPU, c.Simulated); err != nil {
 		return err
 	}

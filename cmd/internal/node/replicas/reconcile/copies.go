@@ -59,7 +59,9 @@ func planCopyStatusOf(s copies.Status) plan.CopyStatus {
 		out.Owner = owner
 	}
 	for _, p := range s.Peers {
-		out.Peers = append(out.Peers, crdt.CopyPeer{Node: p.Node, State: crdt.CopyState(p.State), BehindBytes: p.BehindBytes, InStepAt: unixOf(p.InStepAt), Problem: p.Problem})
+		out.Peers = append(out.Peers, crdt.CopyPeer{
+			Node: p.Node, State: crdt.CopyState(p.State), BehindBytes: p.BehindBytes, InStepAt: unixOf(p.InStepAt), Problem: p.Problem,
+		})
 		if p.LacksCheckpoints {
 			out.LackCheckpoints = append(out.LackCheckpoints, p.Node)
 		}

@@ -37,7 +37,9 @@ func (r *Reconciler) publishNode(ctx context.Context, used crdt.Resources) error
 	if r.cfg.Mesh != nil {
 		n.MeshKey, n.Address4 = r.cfg.Mesh()
 	}
-	labels := map[string]string{nodelabel.Disks: nodelabel.DisksKept, nodelabel.Volumes: nodelabel.VolumesKept, nodelabel.Tasks: nodelabel.TasksRun, nodelabel.Images: nodelabel.ImagesRun}
+	labels := map[string]string{
+		nodelabel.Disks: nodelabel.DisksKept, nodelabel.Volumes: nodelabel.VolumesKept, nodelabel.Tasks: nodelabel.TasksRun, nodelabel.Images: nodelabel.ImagesRun,
+	}
 	labels[nodelabel.Features], labels[nodelabel.Restores] = nodelabel.OwnFeatures, nodelabel.RestoresRun
 	labels[place.ProtocolLabel] = strconv.Itoa(nodelabel.Protocol)
 	labels[nodelabel.Mounts] = nodelabel.MountsMerged

@@ -95,7 +95,8 @@ func (f *fetchState) noteHolders(holders []peer.ID) {
 
 func newPacks(cfg Config, woke func() time.Duration, changed func()) *packCache {
 	return &packCache{
-		content: cfg.Content, keeper: cfg.Keeper, vms: cfg.VMs, aside: cfg.AsideDisks, checkpointPacks: cfg.CheckpointPacks, now: cfg.Now, log: cfg.Logger, woke: woke, changed: changed,
+		content: cfg.Content, keeper: cfg.Keeper, vms: cfg.VMs, aside: cfg.AsideDisks,
+		checkpointPacks: cfg.CheckpointPacks, now: cfg.Now, log: cfg.Logger, woke: woke, changed: changed,
 		work: make(chan struct{}, 1), found: make(chan struct{}, 1), slots: semaphore.NewWeighted(Fetching),
 		complete: map[string]bool{}, state: map[string]*fetchState{}, bytes: map[string]int64{}, leases: map[string]time.Duration{},
 	}

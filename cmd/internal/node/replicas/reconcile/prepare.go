@@ -33,7 +33,9 @@ func (r *Reconciler) prepareSpares(ctx context.Context, w world.World, spare []s
 		vm, known := r.expected[key]
 		if !known {
 			var err error
-			if vm, err = r.defineOpenedVM(ctx, s, plan.VM{ID: appspec.VMID(s.ID, 0), Incarnation: "expected", Pack: s.Pack, Run: true, Copied: s.HasCopies()}); err != nil {
+			if vm, err = r.defineOpenedVM(ctx, s, plan.VM{
+				ID: appspec.VMID(s.ID, 0), Incarnation: "expected", Pack: s.Pack, Run: true, Copied: s.HasCopies(),
+			}); err != nil {
 				r.log.Debug("cannot prepare for a takeover", "instance", s.ID, "err", err) // the nodes that run it report the error
 				continue
 			}

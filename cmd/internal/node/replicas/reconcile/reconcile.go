@@ -217,7 +217,8 @@ func (r *Reconciler) Explain(v *crdt.View, s *appspec.Spec) explain.Explanation 
 	timers := r.lastTimers
 	r.mu.Unlock()
 	return explain.Placement(plan.Input{
-		Now: r.cfg.Now(), Self: r.cfg.Self, World: w, VMs: r.vmStatus(), Copies: r.copyStatus(), Packs: r.packs.statusOf([]string{s.Pack}), Accepts: r.cfg.Accepts, Refuses: r.cfg.Refuses,
+		Now: r.cfg.Now(), Self: r.cfg.Self, World: w, VMs: r.vmStatus(), Copies: r.copyStatus(),
+		Packs: r.packs.statusOf([]string{s.Pack}), Accepts: r.cfg.Accepts, Refuses: r.cfg.Refuses,
 		TakeoverDelay: r.cfg.TakeoverDelay, Hysteresis: r.cfg.Hysteresis, Timers: timers,
 	}, s)
 }

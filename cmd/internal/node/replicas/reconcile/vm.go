@@ -307,7 +307,8 @@ func defineVM(ctx context.Context, content Content, cache *rootCache, s *appspec
 	root = guestconfig.Pack(s, root)
 	size, volumes := place.Need(*s), root.Run.VolumeBytes()
 	if size.Disk < volumes+vmspec.MinDisk {
-		return vmspec.VM{}, fmt.Errorf("its disk has %d MiB, and the volumes of its pack alone take %d; ship it again with a newer version of form", size.Disk>>20, volumes>>20)
+		return vmspec.VM{}, fmt.Errorf("its disk has %d MiB, and the volumes of its pack alone take %d; ship it again with a newer version of form",
+			size.Disk>>20, volumes>>20)
 	}
 	vm := vmspec.VM{
 		ID: v.ID, Incarnation: v.Incarnation, Pack: v.Pack, Run: v.Run, Restart: v.Restart, Leased: v.Leased, Copied: v.Copied,

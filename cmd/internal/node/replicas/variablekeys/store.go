@@ -104,7 +104,8 @@ func (s *Store) Put(owner stmt.Key, list []api.VariableKey) error {
 	}
 	if len(list) > 0 && (s.ahead[owner]+len(list) > maxAheadOfOwner || total+len(list) > maxAhead) {
 		s.mu.Unlock()
-		return api.Problemf(api.ExitNotAllowed, "this node has too many keys of variables that no release uses").WithHint(fmt.Sprintf("try again in %.0f minutes", retention.Minutes()))
+		return api.Problemf(api.ExitNotAllowed, "this node has too many keys of variables that no release uses").
+			WithHint(fmt.Sprintf("try again in %.0f minutes", retention.Minutes()))
 	}
 	for _, k := range list {
 		s.add(k.Instance, k.ID(), heldKey{key: k.Key, sentBy: &owner})

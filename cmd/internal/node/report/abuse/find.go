@@ -29,13 +29,17 @@ func Find(ctx context.Context, log *flowlog.Log, q api.FlowQuery) (api.FlowRepor
 		return out, err
 	}
 	for _, m := range found.Matches {
-		match := api.FlowMatch{Guest: describeGuest(m.Guest), By: string(m.Role), Certain: m.Certain, Count: m.Count, First: m.First, Last: m.Last, Flows: []api.Flow{}}
+		match := api.FlowMatch{
+			Guest: describeGuest(m.Guest), By: string(m.Role), Certain: m.Certain, Count: m.Count, First: m.First, Last: m.Last, Flows: []api.Flow{},
+		}
 		for _, f := range m.Flows {
 			protocol := "tcp"
 			if f.UDP {
 				protocol = "udp"
 			}
-			match.Flows = append(match.Flows, api.Flow{Protocol: protocol, Source: f.From.String(), Destination: f.To.String(), Start: f.Start, LastSeen: f.Seen, Refused: f.From == flowlog.NoSource})
+			match.Flows = append(match.Flows, api.Flow{
+				Protocol: protocol, Source: f.From.String(), Destination: f.To.String(), Start: f.Start, LastSeen: f.Seen, Refused: f.From == flowlog.NoSource,
+			})
 		}
 		out.Matches = append(out.Matches, match)
 	}

@@ -46,8 +46,9 @@ const minFreeInodes = 64
 
 func inodesCheck(name, path string, most uint64) api.Check {
 	return api.Check{
-		Name: name, State: "fail", Detail: fmt.Sprintf("the file system of %s has used up its %d inodes, so it cannot store more files even if space is free", path, most),
-		Fix: "delete small files there; df -i shows the inode usage",
+		Name: name, State: "fail",
+		Detail: fmt.Sprintf("the file system of %s has used up its %d inodes, so it cannot store more files even if space is free", path, most),
+		Fix:    "delete small files there; df -i shows the inode usage",
 	}
 }
 

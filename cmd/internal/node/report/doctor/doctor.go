@@ -77,10 +77,11 @@ type Doctor struct {
 // New checks nothing yet.
 func New(c Config) *Doctor {
 	d := &Doctor{cfg: c}
-	d.clocks = &clockWatch{peers: c.Node.PeerInfo, now: c.Now, log: c.Logger, onChange: c.OnClockSkew, ask: func(ctx context.Context, p peer.ID) (time.Duration, error) {
-		w, err := d.askPeer(ctx, p, false)
-		return w.skew, err
-	}}
+	d.clocks = &clockWatch{peers: c.Node.PeerInfo, now: c.Now, log: c.Logger,
+		onChange: c.OnClockSkew, ask: func(ctx context.Context, p peer.ID) (time.Duration, error) {
+			w, err := d.askPeer(ctx, p, false)
+			return w.skew, err
+		}}
 	return d
 }
 
@@ -169,7 +170,8 @@ func equivocationCheck(list []crdt.Equivocation, self stmt.Key, now time.Time, s
 		return cmp.Or(cmp.Compare(rank(a), rank(b)), b.FoundAt.Compare(a.FoundAt))
 	})
 	c := api.Check{Name: "equivocation", State: "warn"}
-	c.Detail = fmt.Sprintf("%s signed two different %s statements for one version (epoch %d, seq %d), found %s ago", show(e.Author), e.Kind, e.Epoch, e.Seq, plan.FormatDuration(now.Sub(e.FoundAt)))
+	c.Detail = fmt.Sprintf("%s signed two different %s statements for one version (epoch %d, seq %d), found %s ago",
+		show(e.Author), e.Kind, e.Epoch, e.Seq, plan.FormatDuration(now.Sub(e.FoundAt)))
 	if len(list) > 1 {
 		c.Detail += fmt.Sprintf("; %d more are known", len(list)-1)
 	}
@@ -327,16 +329,18 @@ func reachabilityCheck(dead map[stmt.Key]time.Duration, members int, seen []peer
 		}
 	}
 	if len(cut) == 0 && len(dead) > members/2 {
-		return api.Check{Name: "nodes", State: "warn", Detail: fmt.Sprintf("no answer from %d of %s: this host may be the one that is cut off", len(dead), phrase.Count(members, "other node")),
-			Fix: "check this host's network first, then formd on the other hosts"}
+		return api.Check{Name: "nodes", State: "warn",
+			Detail: fmt.Sprintf("no answer from %d of %s: this host may be the one that is cut off", len(dead), phrase.Count(members, "other node")),
+			Fix:    "check this host's network first, then formd on the other hosts"}
 	}
 	if len(cut) == 0 {
 		return api.Check{Name: "nodes", State: "warn", Detail: "no answer from " + membership.SummariseKeys(silent, show),
 			Fix: "start formd there again; " + forgetFix(show(silent[0]))}
 	}
 	return api.Check{
-		Name: "nodes", State: "warn", Detail: fmt.Sprintf("this node cannot reach %s that others can: %s", phrase.Count(len(cut), "node"), strings.Join(cut[:min(len(cut), 3)], ", ")),
-		Fix: routesFix(show(firstCut)),
+		Name: "nodes", State: "warn",
+		Detail: fmt.Sprintf("this node cannot reach %s that others can: %s", phrase.Count(len(cut), "node"), strings.Join(cut[:min(len(cut), 3)], ", ")),
+		Fix:    routesFix(show(firstCut)),
 	}
 }
 

@@ -48,7 +48,8 @@ func linksCheck(links map[stmt.Key]reconcile.Link, alive func(stmt.Key) bool, sh
 		c.State, c.Detail = "warn", fmt.Sprintf("no answer on the direct path to %s, which other nodes reach", membership.SummariseKeys(cut, show))
 		c.Fix = routesFix(show(cut[0]))
 	case len(bad) > 0:
-		c.State, c.Detail = "warn", fmt.Sprintf("bad links to %s: of the last %s, %d got no answer and %d took more than a second", membership.SummariseKeys(bad, show), phrase.Count(sum.Probes, "probe"), sum.Lost, sum.Slow)
+		c.State, c.Detail = "warn", fmt.Sprintf("bad links to %s: of the last %s, %d got no answer and %d took more than a second",
+			membership.SummariseKeys(bad, show), phrase.Count(sum.Probes, "probe"), sum.Lost, sum.Slow)
 		c.Fix = "look for packet loss between the hosts with ping or mtr; form peers shows the round-trip times"
 	}
 	if own {

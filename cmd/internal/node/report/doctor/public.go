@@ -25,7 +25,8 @@ func (d *Doctor) publicChecks() (out []api.Check) {
 	if older := membership.NodesBelowFloor(v); len(older) > 0 {
 		out = append(out, api.Check{
 			Name: "older nodes", State: "warn", Fix: "upgrade them",
-			Detail: "these nodes may treat public members as invited, so those can run apps there, fill their memory and make them disagree with the others: " + membership.SummariseKeys(older, v.ShowNode),
+			Detail: "these nodes may treat public members as invited, so those can run apps there, fill their memory and make them disagree with the others: " +
+				membership.SummariseKeys(older, v.ShowNode),
 		})
 	}
 	if budget := v.Budget(self); budget > 0 {

@@ -57,7 +57,8 @@ func votersCheck(list []explain.VoterHealth, show func(stmt.Key) string) api.Che
 	c := api.Check{Name: "voters", State: "warn"}
 	replace := "its owner can choose other voters: form update " + e.Spec.ID + " --voters auto"
 	if len(e.Spec.Voters) == 0 {
-		c.Detail, c.Fix = fmt.Sprintf("%s (%s) has no voters, so no replica may run under its partition contract %s", e.Spec.Name, e.Spec.ID, e.Spec.Partition), replace
+		c.Detail, c.Fix = fmt.Sprintf("%s (%s) has no voters, so no replica may run under its partition contract %s",
+			e.Spec.Name, e.Spec.ID, e.Spec.Partition), replace
 	} else {
 		var parts []string
 		for _, p := range []struct {
@@ -115,7 +116,8 @@ func quotaCheck(list []world.Overrun) api.Check {
 	if n := len(list) - 1; n > 0 {
 		c.Detail += fmt.Sprintf("; also over quota: %s", phrase.Count(n, "other owner"))
 	}
-	c.Fix = "the owner can delete or shrink instances (form rm, scale, update); or raise the quota on a node that has the root key: form member quota " + o.Owner.String() + " --max-replicas N (or another --max-… flag)"
+	c.Fix = "the owner can delete or shrink instances (form rm, scale, update); or raise the quota on a node that has the root key: form member quota " +
+		o.Owner.String() + " --max-replicas N (or another --max-… flag)"
 	return c
 }
 

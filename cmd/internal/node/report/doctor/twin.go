@@ -29,7 +29,8 @@ func twinChecks(s twinState, self stmt.Key, dead map[stmt.Key]time.Duration) (ou
 			Fix: "on the other host: stop formd, run formd guests stop to end its VMs, then give it an empty --data and its own ticket. This check passes 15 minutes after the last sign of that host",
 		}
 		if wakeup.IsClosed(s.YieldedToTwin()) {
-			c.Detail = fmt.Sprintf("another host keeps running with this node's key, at %s; this host has left the network and makes no decisions", membership.DisplayAddr(at))
+			c.Detail = fmt.Sprintf("another host keeps running with this node's key, at %s; this host has left the network and makes no decisions",
+				membership.DisplayAddr(at))
 			c.Fix = "on this host: stop formd, run formd guests stop to end its VMs, then give it an empty --data and its own ticket. " +
 				"Or, to keep this host: stop formd and its VMs on the other host in the same way, and restart formd here"
 		}
@@ -44,7 +45,9 @@ func twinChecks(s twinState, self stmt.Key, dead map[stmt.Key]time.Duration) (ou
 			at = n.Addrs[0]
 		}
 		out = append(out, api.Check{
-			Name: name, State: "warn", Detail: fmt.Sprintf("two hosts run with the key of %s: the one at %s keeps running, and the second is at %s", s.View().ShowNode(n.Key), membership.DisplayAddr(at), membership.DisplayAddr(n.Twin)),
+			Name: name, State: "warn",
+			Detail: fmt.Sprintf("two hosts run with the key of %s: the one at %s keeps running, and the second is at %s",
+				s.View().ShowNode(n.Key), membership.DisplayAddr(at), membership.DisplayAddr(n.Twin)),
 			Fix: api.TwinFix,
 		})
 	}

@@ -206,7 +206,8 @@ func (c *Recorder) RecordVMEvent(v vmhost.Event) {
 	case vmhost.ProgramKilled:
 		e.Kind, e.Text = history.KindProgramKilled, fmt.Sprintf("killed the program of %s: %s", replicaName(r), v.Reason)
 	case vmhost.ShimReplaced:
-		e.Kind, e.Text = kindUpgraded, fmt.Sprintf("restarts the VM of %s once, with its disks, because a version of formd before bac285a6 started it", replicaName(r))
+		e.Kind, e.Text = kindUpgraded, fmt.Sprintf("restarts the VM of %s once, with its disks, because a version of formd before bac285a6 started it",
+			replicaName(r))
 	case vmhost.NewSecrets:
 		e.Kind, e.Text = kindSecrets, fmt.Sprintf("gave %s its changed secrets: %s", replicaName(r), v.Reason)
 	case vmhost.DiskRestored:
@@ -216,7 +217,8 @@ func (c *Recorder) RecordVMEvent(v vmhost.Event) {
 	case vmhost.OnBridge:
 		e.Kind, e.Text = kindBridged, fmt.Sprintf("connected %s to its bridge, at %s", replicaName(r), v.Reason)
 	case vmhost.PortBlocked:
-		e.Kind, e.Text = kindPortBlocked, fmt.Sprintf("refused a connection of %s to %s: its operator has closed that port for the guests of other owners", replicaName(r), v.Reason)
+		e.Kind, e.Text = kindPortBlocked, fmt.Sprintf("refused a connection of %s to %s: its operator has closed that port for the guests of other owners",
+			replicaName(r), v.Reason)
 	case vmhost.EgressRefused:
 		e.Kind, e.Text = kindEgressRefused, fmt.Sprintf("kept %s from what its egress does not list: %s", replicaName(r), v.Reason)
 	case vmhost.Woke:
@@ -255,7 +257,8 @@ func (c *Recorder) RecordVMEvent(v vmhost.Event) {
 	}
 	switch v.Kind {
 	case vmhost.Started:
-	case vmhost.OnBridge, vmhost.Woke, vmhost.PortBlocked, vmhost.EgressRefused, vmhost.Rebooted, vmhost.ShimReplaced, vmhost.NewSecrets, vmhost.DiskRestored, vmhost.VolumesRestored:
+	case vmhost.OnBridge, vmhost.Woke, vmhost.PortBlocked, vmhost.EgressRefused, vmhost.Rebooted,
+		vmhost.ShimReplaced, vmhost.NewSecrets, vmhost.DiskRestored, vmhost.VolumesRestored:
 		c.cfg.Logger.Info("this node "+e.Text, "instance", r.Instance, "instance_name", r.Name, "slot", r.Slot)
 	default:
 		c.cfg.Logger.Warn("this node "+e.Text, "instance", r.Instance, "instance_name", r.Name, "slot", r.Slot, "cause", v.Cause)
@@ -280,7 +283,11 @@ func (c *Recorder) RecordClockSkew(p peer.ID, here, there string, differ bool) {
 	if err != nil {
 		return // no node has such a key
 	}
-	e := history.PastEvent{Kind: kindClocksDiffer, Node: k, Text: fmt.Sprintf("disagrees with %s about the time: its clock shows %s, and the clock of %s shows %s", c.NodeName(c.cfg.Self), there, c.NodeName(c.cfg.Self), here)}
+	e := history.PastEvent{
+		Kind: kindClocksDiffer, Node: k,
+		Text: fmt.Sprintf("disagrees with %s about the time: its clock shows %s, and the clock of %s shows %s",
+			c.NodeName(c.cfg.Self), there, c.NodeName(c.cfg.Self), here),
+	}
 	if !differ {
 		e.Kind, e.Text = kindClocksAgree, fmt.Sprintf("agrees with %s about the time again", c.NodeName(c.cfg.Self))
 	}

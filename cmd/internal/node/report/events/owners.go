@@ -70,7 +70,8 @@ func (c *Recorder) recordSpecChanges(before, after observation) {
 		switch {
 		case len(was) == 0 || len(is) > 0 && is[0].ID < was[0].ID:
 			s := is[0]
-			addEvent(s, history.KindInstanceCreated, fmt.Sprintf("learned of the new instance %s of owner %s: %s", s.Name, s.Owner.Short(), phrase.Count(s.Replicas, "replica")))
+			addEvent(s, history.KindInstanceCreated,
+				fmt.Sprintf("learned of the new instance %s of owner %s: %s", s.Name, s.Owner.Short(), phrase.Count(s.Replicas, "replica")))
 			is = is[1:]
 		case len(is) == 0 || was[0].ID < is[0].ID:
 			if s := was[0]; now.Deleted(s.Owner, s.ID) {
@@ -274,7 +275,9 @@ func deviceChanges(owner stmt.Key, was, is []crdt.Device) (out []history.PastEve
 func (c *Recorder) recordRevokedTickets(last, now map[stmt.Key]bool) {
 	for _, k := range slices.SortedFunc(maps.Keys(now), stmt.Key.Compare) {
 		if !last[k] {
-			c.Record(history.PastEvent{Kind: kindTicketRevoked, OperatorOnly: true, Text: fmt.Sprintf("learned that the ticket %s was revoked: nobody can join with it any more", k.Short())})
+			c.Record(history.PastEvent{
+				Kind: kindTicketRevoked, OperatorOnly: true, Text: fmt.Sprintf("learned that the ticket %s was revoked: nobody can join with it any more", k.Short()),
+			})
 		}
 	}
 }
@@ -283,7 +286,10 @@ func (c *Recorder) recordRevokedTickets(last, now map[stmt.Key]bool) {
 func (c *Recorder) recordQuotaOverruns(last, now map[stmt.Key]world.Overrun) {
 	for _, k := range slices.SortedFunc(maps.Keys(now), stmt.Key.Compare) {
 		if o := now[k]; o.Over > last[k].Over {
-			c.Record(history.PastEvent{Kind: kindOverQuota, OperatorOnly: true, Text: fmt.Sprintf("learned that %d of %s of owner %s may not run: %s", o.Over, phrase.Count(o.All, "replica"), k.Short(), o.Why)})
+			c.Record(history.PastEvent{
+				Kind: kindOverQuota, OperatorOnly: true,
+				Text: fmt.Sprintf("learned that %d of %s of owner %s may not run: %s", o.Over, phrase.Count(o.All, "replica"), k.Short(), o.Why),
+			})
 		}
 	}
 	for _, k := range slices.SortedFunc(maps.Keys(last), stmt.Key.Compare) {

@@ -94,7 +94,8 @@ func (o *observer) observeNode() observation {
 	o.refreshCaches(v)
 	s := observation{
 		state: v, view: v, specs: v, owners: o.owners, overQuota: o.overQuota, revokedInvites: o.revokedInvites, nodeName: v.ShowNode,
-		deciding: o.Deciding(), stateUnwritable: o.State.Lag().Behind, peers: len(o.Peers()), dead: o.Prober.Dead(), hasAnswered: o.Prober.Sees, voteWriteError: o.Leases.VoteWriteError(), leasesHeld: map[string]bool{}, leaseRefusals: map[string]string{}, twins: map[stmt.Key]string{},
+		deciding: o.Deciding(), stateUnwritable: o.State.Lag().Behind, peers: len(o.Peers()), dead: o.Prober.Dead(), hasAnswered: o.Prober.Sees,
+		voteWriteError: o.Leases.VoteWriteError(), leasesHeld: map[string]bool{}, leaseRefusals: map[string]string{}, twins: map[stmt.Key]string{},
 	}
 	if at := o.State.Twin(); at != "" {
 		s.twins[o.self] = at
@@ -149,7 +150,10 @@ func (c *Recorder) recordChanges(last, now observation, at time.Duration, ready 
 		c.Record(history.PastEvent{Kind: kindGaveWay, Text: "stopped making decisions: another host runs with this node's key"})
 	case now.yieldedToTwin, now.removed:
 	case now.slept > 0:
-		c.Record(history.PastEvent{Kind: kindUnsynced, Text: fmt.Sprintf("was suspended for %s, as when a host sleeps: it makes no decisions until it has synchronised", plan.FormatDuration(now.slept))})
+		c.Record(history.PastEvent{
+			Kind: kindUnsynced,
+			Text: fmt.Sprintf("was suspended for %s, as when a host sleeps: it makes no decisions until it has synchronised", plan.FormatDuration(now.slept)),
+		})
 	case now.deciding && !last.deciding && now.peers == 0:
 		c.Record(history.PastEvent{Kind: history.KindSynchronised, Text: "is not connected to any other node, and makes decisions alone"})
 	case now.deciding && !last.deciding:
@@ -299,7 +303,9 @@ func (c *Recorder) recordNodeChanges(last, now specView) {
 		}
 		switch full, before := nodelabel.Unwritable(n.Labels), nodelabel.Unwritable(was.Labels); {
 		case full && !before:
-			c.Record(history.PastEvent{Kind: kindDiskFull, Node: n.Key, Text: nodelabel.DescribeUnwritable(n.Labels) + ": it acknowledges no changes, or grants no leases"})
+			c.Record(history.PastEvent{
+				Kind: kindDiskFull, Node: n.Key, Text: nodelabel.DescribeUnwritable(n.Labels) + ": it acknowledges no changes, or grants no leases",
+			})
 		case !full && before:
 			c.Record(history.PastEvent{Kind: kindDiskFree, Node: n.Key, Text: "can write to its disk again"})
 		}

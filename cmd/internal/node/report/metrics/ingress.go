@@ -3,15 +3,19 @@ package metrics
 import "github.com/formthefog/formation/wg/ingress"
 
 var ingressMetrics = map[string]metricHelp{
-	"requests_total":                        {"HTTP requests to sites, by status class. With code=broken, the response ended early; with code=none, the client left before the response.", []string{"code"}},
-	"retries_total":                         {"Requests that were retried on another replica.", nil},
-	"failed_total":                          {"HTTP requests, TCP connections and UDP clients that no replica accepted.", []string{"kind"}},
-	"refused_total":                         {"Requests and connections of clients that the ingress refused.", []string{"reason"}},
-	"open":                                  {"Open client connections, and current clients of UDP ports.", []string{"kind"}},
-	"sites":                                 {"Host names that the ingress serves.", nil},
-	"ports":                                 {"Plain ports that the ingress serves. With state=shut, the port could not be opened.", []string{"state"}},
-	"certificates":                          {"Certificates that the ingress has for sites.", nil},
-	"certificates_missing":                  {"Sites without a certificate. With reason=elsewhere, the name does not resolve to this node; with reason=refused, the log has the cause.", []string{"reason"}},
+	"requests_total": {
+		"HTTP requests to sites, by status class. With code=broken, the response ended early; with code=none, the client left before the response.", []string{"code"},
+	},
+	"retries_total": {"Requests that were retried on another replica.", nil},
+	"failed_total":  {"HTTP requests, TCP connections and UDP clients that no replica accepted.", []string{"kind"}},
+	"refused_total": {"Requests and connections of clients that the ingress refused.", []string{"reason"}},
+	"open":          {"Open client connections, and current clients of UDP ports.", []string{"kind"}},
+	"sites":         {"Host names that the ingress serves.", nil},
+	"ports":         {"Plain ports that the ingress serves. With state=shut, the port could not be opened.", []string{"state"}},
+	"certificates":  {"Certificates that the ingress has for sites.", nil},
+	"certificates_missing": {
+		"Sites without a certificate. With reason=elsewhere, the name does not resolve to this node; with reason=refused, the log has the cause.", []string{"reason"},
+	},
 	"certificates_expiry_timestamp_seconds": {"Unix time at which the first certificate expires.", nil},
 	"certificates_obtained_total":           {"Certificates obtained, including renewals.", nil},
 	"certificates_obtain_failures_total":    {"Failed attempts to obtain a certificate.", nil},

@@ -146,7 +146,8 @@ func (a *Admission) checkPeer(ctx context.Context, from peer.ID, hello []byte) (
 		return false, err
 	}
 	if v := state.View(); len(h.Session) == 0 && v.Revoked(key) && !v.IsMember(key, stmt.RoleNode) {
-		return false, a.attachRevocation(codes.NodeNotMember.Wrap(fmt.Errorf("%s %s any more: it was removed; to join again it needs an empty --data and a new ticket", key, notMemberPhrase)), key, nil)
+		return false, a.attachRevocation(codes.NodeNotMember.Wrap(fmt.Errorf("%s %s any more: it was removed; to join again it needs an empty --data and a new ticket",
+			key, notMemberPhrase)), key, nil)
 	}
 	if wakeup.IsClosed(a.cfg.Removed) && len(h.Session) > 0 {
 		return false, codes.NodeNotMember.Wrap(errNodeRemoved) // the code makes a client try its next peer

@@ -129,7 +129,8 @@ func (k *Keys) detectHardware() hardware.Support {
 // OpenRelay returns the reconciler's part of the configuration, or nil.
 func (k *Keys) OpenRelay(peers serving.Streams) (_ *reconcile.Confidential, err error) {
 	c := keyrelay.Config{
-		Key: k.cfg.Identity.Key, State: k.cfg.State, Guests: k.listGuests, Dir: filepath.Join(k.cfg.Settings.Data, "keys"), OnUnlock: k.recordUnlock, Logger: k.cfg.Logger.With("part", "keys"),
+		Key: k.cfg.Identity.Key, State: k.cfg.State, Guests: k.listGuests, Dir: filepath.Join(k.cfg.Settings.Data, "keys"),
+		OnUnlock: k.recordUnlock, Logger: k.cfg.Logger.With("part", "keys"),
 		Keepers: k.cfg.Keepers, OnChange: k.cfg.OnChange,
 		Dial: peers.Dialer(keyrelay.Proto),
 	}
@@ -282,7 +283,8 @@ func (k *Keys) Check() api.Check {
 	}
 	for _, s := range k.keepers.List() {
 		if s.Phase == vmspec.Failed {
-			c.State, c.Detail, c.Fix = "warn", c.Detail+"; a key keeper fails: "+s.Reason, "see "+filepath.Join(k.cfg.VMConfig.Dir, vmhost.KeyKeepersDir, s.ID, "shim.log")
+			c.State, c.Detail, c.Fix = "warn", c.Detail+"; a key keeper fails: "+s.Reason, "see "+
+				filepath.Join(k.cfg.VMConfig.Dir, vmhost.KeyKeepersDir, s.ID, "shim.log")
 		}
 	}
 	return c

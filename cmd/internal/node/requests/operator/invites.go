@@ -38,13 +38,16 @@ func (o *Service) createTicket(ctx context.Context, r api.InviteRequest, roles [
 	}
 	switch {
 	case len(r.Operators) > 0 && o.cfg.Identity.IsOpenNetwork():
-		return api.Invite{}, api.Problemf(api.ExitUsage, "the network %q is open: it cannot exclude anybody", o.cfg.Identity.Name).WithHint("ask for its ticket without --operator")
+		return api.Invite{}, api.Problemf(api.ExitUsage, "the network %q is open: it cannot exclude anybody", o.cfg.Identity.Name).
+			WithHint("ask for its ticket without --operator")
 	case r.Public && o.cfg.Identity.IsOpenNetwork():
-		return api.Invite{}, api.Problemf(api.ExitUsage, "the network %q is open, and a public network needs a root key", o.cfg.Identity.Name).WithHint("found one with another --data and without --network")
+		return api.Invite{}, api.Problemf(api.ExitUsage, "the network %q is open, and a public network needs a root key", o.cfg.Identity.Name).
+			WithHint("found one with another --data and without --network")
 	case r.Public:
 		return o.invitePublic(ctx, r, rootkey.NewInviteBody(r, roles, o.cfg.Now()))
 	case o.cfg.Identity.IsOpenNetwork() && (len(roles) > 0 || ttl > 0 || quota != stmt.Quota{}):
-		return api.Invite{}, api.Problemf(api.ExitUsage, "the network %q is open: anyone who knows its name is a member, in every role and without expiry", o.cfg.Identity.Name).
+		return api.Invite{}, api.Problemf(api.ExitUsage, "the network %q is open: anyone who knows its name is a member, in every role and without expiry",
+			o.cfg.Identity.Name).
 			WithHint("ask for its ticket without --role, --ttl and --max-…")
 	case o.cfg.Identity.IsOpenNetwork():
 		return api.Invite{Ticket: o.cfg.Identity.BuildTicket(o.cfg.Addrs()).String()}, nil

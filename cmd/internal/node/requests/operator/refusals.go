@@ -58,7 +58,8 @@ func (o *Service) Refuse(ctx context.Context, r api.RefuseRequest) (done api.Ref
 	}
 	e.Name = spec.Name
 	if err := o.cfg.Refusals.Add(e); errors.Is(err, refusals.ErrFull) {
-		return done, api.Problemf(api.ExitFailed, "%v", err).WithHint("undo some with form node refuse --undo, or list the owners that you accept in formd's setting accept")
+		return done, api.Problemf(api.ExitFailed, "%v", err).
+			WithHint("undo some with form node refuse --undo, or list the owners that you accept in formd's setting accept")
 	} else if err != nil {
 		return done, err
 	}
@@ -80,7 +81,8 @@ func (o *Service) undo(r api.RefuseRequest) (done api.Refused, err error) {
 	list := o.cfg.Refusals
 	at := slices.IndexFunc(list.Entries(), func(e refusals.Entry) bool { return e.Owner == r.Owner && e.Instance == r.Instance })
 	if _, wholeOwner := list.Refuses(r.Owner, ""); wholeOwner && r.Instance != "" {
-		return done, api.Problemf(api.ExitFailed, "this node refuses all instances of that owner").WithHint("to undo that first: form node refuse --undo " + r.Owner.String())
+		return done, api.Problemf(api.ExitFailed, "this node refuses all instances of that owner").
+			WithHint("to undo that first: form node refuse --undo " + r.Owner.String())
 	} else if at < 0 {
 		return done, api.Problemf(api.ExitNotFound, "this node has no such refusal").WithHint("to list them: form node refuse")
 	}

@@ -212,6 +212,8 @@ func Problem(err error) error {
 }
 
 func budgetProblem(e *crdt.BudgetError) error {
-	return api.Problemf(api.ExitNotAllowed, "with this change, your instances, secrets and keys would take %s on every node, including a reserve, and this network gives your key a budget of %s",
-		phrase.Bytes(e.Needed), phrase.Bytes(e.Budget)).WithHint("delete instances or secrets that you no longer need (form ls, form rm); or " + membership.RaiseBudgetHint(e.Member, e.Budget))
+	return api.Problemf(api.ExitNotAllowed,
+		"with this change, your instances, secrets and keys would take %s on every node, including a reserve, and this network gives your key a budget of %s",
+		phrase.Bytes(e.Needed), phrase.Bytes(e.Budget)).
+		WithHint("delete instances or secrets that you no longer need (form ls, form rm); or " + membership.RaiseBudgetHint(e.Member, e.Budget))
 }

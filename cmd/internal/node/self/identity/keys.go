@@ -80,7 +80,9 @@ func KeyProblem(path string, p nodekeys.Password, err error) error {
 		return damagedFileProblem(path, damaged.Why)
 	case errors.Is(err, nodekeys.ErrNoPassword):
 		return api.Problemf(api.ExitNotAllowed, "%s was encrypted%s, and formd has no password for it", path, since).
-			WithHint(sources + "; if you chose none for formd, it is the PASSWORD that was set for form then; to start without one from now on, set it once and run: formd key decrypt --data " + filepath.Dir(path))
+			WithHint(sources +
+				"; if you chose none for formd, it is the PASSWORD that was set for form then; to start without one from now on, set it once and run: formd key decrypt --data " +
+				filepath.Dir(path))
 	case errors.Is(err, keystore.ErrPassword):
 		return api.Problemf(api.ExitNotAllowed, "the password in %s does not open %s, which was encrypted%s", p, path, since).
 			WithHint(sources + "; to change the password: formd key encrypt --data " + filepath.Dir(path) + " --password-file OLD --new-password-file NEW")

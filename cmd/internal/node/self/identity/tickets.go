@@ -187,8 +187,9 @@ func (i *Identity) fetchTicket(c config.Config, address wellknown.Address) (conf
 	case failure != nil:
 		i.Warnings = append(i.Warnings, fmt.Sprintf("%s, so the node stays in network %s; %s", failure.Text, i.Network().Short(), failure.Hint))
 	case !isOwn && isMember && isKnown:
-		i.Warnings = append(i.Warnings, fmt.Sprintf("%s now has the ticket of another network (%s), and this node stays in its own (%s); to join the other, use another --data",
-			address, t.Network().Short(), i.Network().Short()))
+		i.Warnings = append(i.Warnings,
+			fmt.Sprintf("%s now has the ticket of another network (%s), and this node stays in its own (%s); to join the other, use another --data",
+				address, t.Network().Short(), i.Network().Short()))
 	case isOwn && isMember:
 		i.Bootstrap = t.Bootstrap
 		if isKnown {

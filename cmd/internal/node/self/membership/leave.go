@@ -23,13 +23,16 @@ func (s *Own) Leave(ctx context.Context) error {
 	self, before := s.cfg.Identity.NodeKey(), s.peers.Peers()
 	switch {
 	case s.cfg.Identity.IsOpenNetwork():
-		return api.Problemf(api.ExitUsage, "the network %q is open, so it has no list of members", s.cfg.Identity.Name).WithHint("to leave it, run form node drain and stop formd")
+		return api.Problemf(api.ExitUsage, "the network %q is open, so it has no list of members", s.cfg.Identity.Name).
+			WithHint("to leave it, run form node drain and stop formd")
 	case s.cfg.Identity.RootKey != nil:
-		return api.Problemf(api.ExitNotAllowed, "this node has the network's root key").WithHint("first move root.key into the data folder of another node, and restart both")
+		return api.Problemf(api.ExitNotAllowed, "this node has the network's root key").
+			WithHint("first move root.key into the data folder of another node, and restart both")
 	case len(before) == 0 && wakeup.IsClosed(s.removed):
 		return nil
 	case len(before) == 0:
-		return api.Problemf(api.ExitUnreachable, "no other node is connected, so none would learn that this node has left").WithHint("form doctor tells why; or just stop formd, and the others forget this node after a week")
+		return api.Problemf(api.ExitUnreachable, "no other node is connected, so none would learn that this node has left").
+			WithHint("form doctor tells why; or just stop formd, and the others forget this node after a week")
 	}
 	via, err := stmt.SignOperators(s.cfg.Identity.Key, s.cfg.Identity.Network(), []stmt.Key{self})
 	if err != nil {

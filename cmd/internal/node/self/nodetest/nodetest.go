@@ -95,7 +95,9 @@ func OccupyPort(t *testing.T) net.Listener {
 // OpenState returns an empty state of the node id, which closes with the test.
 func OpenState(t *testing.T, id *identity.Identity) *statesync.Replica {
 	t.Helper()
-	r, err := statesync.Open(statesync.ReplicaConfig{Dir: t.TempDir(), Key: id.Key, Network: id.Network(), Root: id.Root, RootKey: id.RootKey, Engine: crdt.NewModel()})
+	r, err := statesync.Open(statesync.ReplicaConfig{
+		Dir: t.TempDir(), Key: id.Key, Network: id.Network(), Root: id.Root, RootKey: id.RootKey, Engine: crdt.NewModel(),
+	})
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -210,5 +210,6 @@ func Until(ctx context.Context, c *client.Client, id string, goal Goal) (last ap
 }
 
 func warnStopped(ctx context.Context, i api.Instance) {
-	progress.Warn(ctx, client.KindWait, "%s is stopped, so there is nothing to wait for; the change applies when it starts\nhint: %s", i.Name, client.StartRemedy(i))
+	progress.Warn(ctx, client.KindWait, "%s is stopped, so there is nothing to wait for; the change applies when it starts\nhint: %s",
+		i.Name, client.StartRemedy(i))
 }

@@ -106,10 +106,12 @@ func SpreadKey(ctx context.Context, c *client.Client, id string, limit time.Dura
 	}
 	switch {
 	case keys.IsSpread:
-		progress.Note(ctx, client.KindConfidential, "the replicas of %s and %d of %d key keepers have its key, so this machine may go offline", spec.Name, keys.Holders, keys.Keepers)
+		progress.Note(ctx, client.KindConfidential, "the replicas of %s and %d of %d key keepers have its key, so this machine may go offline",
+			spec.Name, keys.Holders, keys.Keepers)
 	case !hasEnded:
-		progress.Warn(ctx, client.KindConfidential, "form stops waiting, although not all guests of %s have its key (%d of %d key keepers do); a replica may not start without you\n"+
-			"hint: once its VMs have booted, with the owner's key: {form secret sync %[1]s}", spec.Name, keys.Holders, keys.Keepers)
+		progress.Warn(ctx, client.KindConfidential,
+			"form stops waiting, although not all guests of %s have its key (%d of %d key keepers do); a replica may not start without you\n"+
+				"hint: once its VMs have booted, with the owner's key: {form secret sync %[1]s}", spec.Name, keys.Holders, keys.Keepers)
 	}
 	return keys, nil
 }

@@ -61,10 +61,12 @@ func ServeUntilStored(ctx context.Context, c *client.Client, id cid.Cid, inst st
 	case h.Wanted == 0:
 		progress.Warn(ctx, client.KindHold, "no node has claimed a replica yet\nhint: to see why: {form explain %s}", inst)
 	default:
-		progress.Warn(ctx, client.KindHold, "%s the pack, but the target is %d; if all copies are lost, no new replica can start\nhint: ship again when more nodes are up, or wait longer with --hold 30m", peersHoldText(len(h.Nodes)), h.Wanted)
+		progress.Warn(ctx, client.KindHold, "%s the pack, but the target is %d; if all copies are lost, no new replica can start\n"+
+			"hint: ship again when more nodes are up, or wait longer with --hold 30m", peersHoldText(len(h.Nodes)), h.Wanted)
 	}
 	if k.isPending() {
-		progress.Warn(ctx, client.KindSecrets, "no node has received the secrets yet, and the instance cannot start without them\nhint: once nodes have claimed its replicas: {form secret sync %s}", inst)
+		progress.Warn(ctx, client.KindSecrets, "no node has received the secrets yet, and the instance cannot start without them\n"+
+			"hint: once nodes have claimed its replicas: {form secret sync %s}", inst)
 	}
 	return nil
 }

@@ -39,7 +39,8 @@ func CompactDeletions(ctx context.Context, c *client.Client, au *crdt.Author) {
 	}
 	if err := compactDeletions(ctx, c); err != nil && ctx.Err() == nil {
 		last.failedAt = time.Now()
-		progress.Warn(ctx, client.KindShip, "cannot shorten your list of deleted instances, which has room for about 20,000: %v\nhint: start, upgrade or remove that node; see {form node ls}", err)
+		progress.Warn(ctx, client.KindShip, "cannot shorten your list of deleted instances, which has room for about 20,000: %v\n"+
+			"hint: start, upgrade or remove that node; see {form node ls}", err)
 	}
 }
 

@@ -53,8 +53,9 @@ func signFormerSecrets(ctx context.Context, au *crdt.Author, spec appspec.Spec, 
 	}
 	if !hasRoom && len(next) > kept {
 		next = nil
-		progress.Warn(ctx, client.KindConfidential, "your instances have too many secrets to keep the former ones of %s; if the nodes undo this release, the previous one runs with the new values\n"+
-			"hint: to bring them back then: {form rollback %[1]s}", spec.Name)
+		progress.Warn(ctx, client.KindConfidential,
+			"your instances have too many secrets to keep the former ones of %s; if the nodes undo this release, the previous one runs with the new values\n"+
+				"hint: to bring them back then: {form rollback %[1]s}", spec.Name)
 	}
 	for _, s := range au.FormerSecrets(spec.ID) {
 		if !isNamed(s.Name) {

@@ -56,8 +56,9 @@ func warnDomainPassword(ctx context.Context, spec appspec.Spec, domains []string
 	locked := append(reach.DomainPorts(&spec), site.Number)
 	for _, r := range domain.Rules(domains) {
 		if reach.IsPublic(&spec, "tcp", r.Port) && !slices.Contains(locked, r.Port) {
-			progress.Warn(ctx, owndomain.Kind, "%s leads to the public port %d of %s, so that port answers only HTTP requests with the site's password, despite --except-port\n"+
-				"hint: if other clients use that port: {form domain rm %[1]s}", r.Address(), r.Port, spec.Name)
+			progress.Warn(ctx, owndomain.Kind,
+				"%s leads to the public port %d of %s, so that port answers only HTTP requests with the site's password, despite --except-port\n"+
+					"hint: if other clients use that port: {form domain rm %[1]s}", r.Address(), r.Port, spec.Name)
 		}
 	}
 }

@@ -68,8 +68,10 @@ func checkDiskQuota(ctx context.Context, c *client.Client, before, after appspec
 	case err != nil:
 		progress.Warn(ctx, client.KindQuota, "the quota is unknown: %v", err)
 	case grows && effect.Enlarges && after.HasCopies() && effect.Needs.Disk > limits.Disk:
-		return usererr.Errorf(api.ExitFailed, "the disk and volumes of %s never shrink, and would have %s; with all replicas and their last standbys, the owner would need %s, "+
-			"and the quota is %s; %w", after.Name, phrase.Bytes(after.DiskBytes), phrase.Bytes(effect.Needs.Disk), phrase.Bytes(limits.Disk), client.ErrUnchanged).Hint("%s", QuotaRemedy)
+		return usererr.Errorf(api.ExitFailed,
+			"the disk and volumes of %s never shrink, and would have %s; with all replicas and their last standbys, the owner would need %s, "+
+				"and the quota is %s; %w", after.Name, phrase.Bytes(after.DiskBytes), phrase.Bytes(effect.Needs.Disk), phrase.Bytes(limits.Disk), client.ErrUnchanged).
+			Hint("%s", QuotaRemedy)
 	case len(effect.FewerCopies) > 0 && len(ExceededLimits(effect.Needs, limits)) == 0:
 		progress.Warn(ctx, client.KindQuota, "the quota of disk has no room for all copies: %s\nhint: %s", strings.Join(effect.FewerCopies, "; "), QuotaRemedy)
 	}

@@ -109,7 +109,8 @@ func warnLaterSettings(ctx context.Context, c *client.Client, st *State, after a
 		now := st.Author.Secrets(after.ID)
 		changes := release.DiffValues(release.KindVariable, release.Variables(variables.Reveal(c, r.Spec)), release.Variables(variables.Reveal(c, after)))
 		if changes = append(changes, DescribeSecretChanges(c, release.ChangedSecrets(secrets, now), now)...); len(changes) > 0 {
-			progress.Warn(ctx, KindDifferences, "%s runs the files of release %d with later settings: %s\nhint: to return to the whole release: {form rollback %[1]s --release %[2]d}",
+			progress.Warn(ctx, KindDifferences, "%s runs the files of release %d with later settings: %s\n"+
+				"hint: to return to the whole release: {form rollback %[1]s --release %[2]d}",
 				after.Name, r.Number, release.Summarize(changes))
 		}
 		return

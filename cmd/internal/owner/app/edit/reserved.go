@@ -52,7 +52,8 @@ func RefuseReservedVariable(flag, name string) error {
 	if command == "" {
 		return nil
 	}
-	return usererr.Errorf(api.ExitUsage, "%s: %s is reserved for %s; nothing was changed", flag, name, command).Hint("leave it out, or give your variable another name")
+	return usererr.Errorf(api.ExitUsage, "%s: %s is reserved for %s; nothing was changed", flag, name, command).
+		Hint("leave it out, or give your variable another name")
 }
 
 // refuseReservedSecret fails for a part of a larger value, which another value would destroy.

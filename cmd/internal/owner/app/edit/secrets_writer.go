@@ -215,8 +215,9 @@ func (p *SecretWriter) Submit(ctx context.Context, raws [][]byte) error {
 // WarnNoRecipients warns if no node can read the instance's secrets.
 func (p *SecretWriter) WarnNoRecipients(ctx context.Context) {
 	if len(p.Nodes) == 0 && p.Grant() == nil {
-		progress.Warn(ctx, client.KindSecrets, "no node runs %s now, so only you can read its secrets; a replica will wait for them and not start until you sync them\n"+
-			"hint: once a node has claimed a replica: {form secret sync %[1]s}", p.Instance.Name)
+		progress.Warn(ctx, client.KindSecrets,
+			"no node runs %s now, so only you can read its secrets; a replica will wait for them and not start until you sync them\n"+
+				"hint: once a node has claimed a replica: {form secret sync %[1]s}", p.Instance.Name)
 	}
 }
 

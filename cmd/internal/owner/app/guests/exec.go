@@ -78,13 +78,14 @@ func ReadConflicts(ctx context.Context, c *client.Client, id, service string, sl
 	if err != nil {
 		return nil, err
 	}
-	err = Read(ctx, c, appinfo.AsService(i, service), client.Ref{Text: i.Name, Name: i.Name, Slot: slot}, guestwire.ExecRequest{Argv: guestwire.ReadConflictsCommand()}, func(r io.Reader) error {
-		text, err := io.ReadAll(io.LimitReader(r, maxConflictsBytes))
-		for line := range strings.Lines(string(text)) {
-			lines = append(lines, strings.Join(strings.FieldsFunc(line, func(r rune) bool { return !unicode.IsPrint(r) }), " "))
-		}
-		return err
-	})
+	err = Read(ctx, c, appinfo.AsService(i, service), client.Ref{Text: i.Name, Name: i.Name, Slot: slot},
+		guestwire.ExecRequest{Argv: guestwire.ReadConflictsCommand()}, func(r io.Reader) error {
+			text, err := io.ReadAll(io.LimitReader(r, maxConflictsBytes))
+			for line := range strings.Lines(string(text)) {
+				lines = append(lines, strings.Join(strings.FieldsFunc(line, func(r rune) bool { return !unicode.IsPrint(r) }), " "))
+			}
+			return err
+		})
 	return lines, err
 }
 

@@ -70,7 +70,8 @@ func chooseName(i api.Instance, name string) (string, error) {
 		name = prefix + name
 	}
 	if at := slices.IndexFunc(i.Spec.Jobs, func(j api.Job) bool { return j.Name == name && !isOwn(j) }); at >= 0 {
-		return "", usererr.Errorf(api.ExitUsage, "the job %s belongs to the service %s; nothing was changed", name, i.Spec.Jobs[at].Service).Hint("choose another name")
+		return "", usererr.Errorf(api.ExitUsage, "the job %s belongs to the service %s; nothing was changed", name, i.Spec.Jobs[at].Service).
+			Hint("choose another name")
 	}
 	return name, nil
 }

@@ -153,8 +153,10 @@ func Answer(ctx context.Context, c *client.Client, i api.Instance) (round Round,
 		for _, r := range report.Requests[:min(len(report.Requests), maxRequests)] {
 			if !hasMajority && h.needsVoters(r.Evidence.Launch) {
 				if !h.toldVoters {
-					progress.Note(ctx, client.KindConfidential, "only %d of the %d voters of %s reply, so its guests wait for their key: a majority must say which disk is the latest\n"+
-						"hint: if the others are lost, and you accept an older or empty disk: {form secret sync %[3]s --accept-disk --replica N}", votes, len(spec.Voters), spec.Name)
+					progress.Note(ctx, client.KindConfidential,
+						"only %d of the %d voters of %s reply, so its guests wait for their key: a majority must say which disk is the latest\n"+
+							"hint: if the others are lost, and you accept an older or empty disk: {form secret sync %[3]s --accept-disk --replica N}",
+						votes, len(spec.Voters), spec.Name)
 				}
 				h.toldVoters = true
 				continue
@@ -171,7 +173,10 @@ func Answer(ctx context.Context, c *client.Client, i api.Instance) (round Round,
 			if errors.Is(err, custody.ErrNotGranted) { // a guest of an earlier release, which its node will replace
 				continue
 			}
-			refusal := &keyRefusal{fmt.Sprintf("%s on %s does not get its key: %s", guestName(i.Name, r.Evidence.Launch), c.NodeName(ctx, node), guestwire.ClipReason(err.Error())), !r.Evidence.Launch.IsKeeper(), time.Now()}
+			refusal := &keyRefusal{
+				fmt.Sprintf("%s on %s does not get its key: %s", guestName(i.Name, r.Evidence.Launch), c.NodeName(ctx, node), guestwire.ClipReason(err.Error())),
+				!r.Evidence.Launch.IsKeeper(), time.Now(),
+			}
 			if old := h.refusals[r.Evidence.GuestKey]; old != nil && old.text == refusal.text {
 				refusal = old
 			} else {
@@ -323,7 +328,8 @@ func CheckReplicas(c *client.Client, i api.Instance) error {
 		return nil
 	}
 	r := i.Replicas[at]
-	e := usererr.Errorf(api.ExitFailed, "%w", codes.OlderDisk.Wrap(fmt.Errorf("%s/%d refuses its disk, which is empty or older than the one that it should have", i.Name, r.Slot)))
+	e := usererr.Errorf(api.ExitFailed, "%w",
+		codes.OlderDisk.Wrap(fmt.Errorf("%s/%d refuses its disk, which is empty or older than the one that it should have", i.Name, r.Slot)))
 	e.Hints = OlderDiskRemedies(i)
 	return e
 }

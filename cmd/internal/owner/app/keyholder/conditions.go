@@ -93,7 +93,8 @@ func checkProcessors(ctx context.Context, c *client.Client, was *appspec.Grant, 
 			Hint("correct --chip or --min-firmware, or name other hosts with --on").
 			Hint("to change them before the hosts meet them, first run: {form stop %s}", i.Name)
 	case len(refusals) > 0:
-		progress.Warn(ctx, client.KindConfidential, "the grant of %s would refuse the guests of some hosts, which can then neither run it nor take it over\n%s", i.Name, list)
+		progress.Warn(ctx, client.KindConfidential, "the grant of %s would refuse the guests of some hosts, which can then neither run it nor take it over\n%s",
+			i.Name, list)
 	case accepted == 0:
 		progress.Warn(ctx, client.KindConfidential, "no host of %s shows its processor now, so form cannot check that any meets these conditions", i.Name)
 	}

@@ -71,7 +71,8 @@ func RequireMarkedData(ctx context.Context, c *client.Client, i api.Instance, re
 		err = edit.Spec(ctx, c, i, func(s *appspec.Spec) { isSigned = grant.RequireMarkedData(s, marks) })
 	}
 	if err != nil && ctx.Err() == nil {
-		return false, usererr.Errorf(client.ExitCode(err), "%s runs, but form could not sign that it has data, so its hosts could still start it with empty volumes: %w", i.Name, err).
+		return false, usererr.Errorf(client.ExitCode(err),
+			"%s runs, but form could not sign that it has data, so its hosts could still start it with empty volumes: %w", i.Name, err).
 			Hint("to sign that: {form secret sync %s}", i.Name)
 	}
 	return isSigned && err == nil, err
@@ -94,7 +95,8 @@ func SlotsRefusingDisks(i api.Instance, slot int) (slots []int, err error) {
 		}
 	}
 	if len(slots) == 0 {
-		return nil, usererr.Errorf(api.ExitFailed, "no replica of %s refuses its disk; nothing was changed", i.Name).Hint("to allow an older disk at a replica's next start, add --replica N")
+		return nil, usererr.Errorf(api.ExitFailed, "no replica of %s refuses its disk; nothing was changed", i.Name).
+			Hint("to allow an older disk at a replica's next start, add --replica N")
 	}
 	return slots, nil
 }

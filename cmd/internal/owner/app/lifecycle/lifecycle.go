@@ -114,7 +114,8 @@ func Delete(ctx context.Context, c *client.Client, list ...api.Instance) (delete
 			return n, client.ExplainSignError("delete "+i.Name, i.Name, err)
 		}
 		if i.Spec.Labels[nodelabel.Volumes] == nodelabel.VolumesKept && len(appinfo.PresentHosts(i)) == 0 {
-			progress.Note(ctx, client.KindDisk, "no node ran %s at the end; if one did earlier, it keeps the volumes for seven days: {form restore --deleted %[1]s}", cmp.Or(i.RunsIn, i.Name))
+			progress.Note(ctx, client.KindDisk, "no node ran %s at the end; if one did earlier, it keeps the volumes for seven days: {form restore --deleted %[1]s}",
+				cmp.Or(i.RunsIn, i.Name))
 		} else if i.Spec.Labels[nodelabel.Volumes] == nodelabel.VolumesKept {
 			progress.Note(ctx, client.KindDisk, "nodes keep the volumes of %s for seven days: {form restore --deleted %[1]s}", cmp.Or(i.RunsIn, i.Name))
 		} else if appinfo.MayHaveWritten(i) {

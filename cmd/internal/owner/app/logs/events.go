@@ -83,7 +83,8 @@ func Events(ctx context.Context, c *client.Client, o EventsRequest, event func(h
 			Hint("the nodes that ran it may know more: {form events %s --node NODE}", name)
 	}
 	if len(found) == 0 && name != "" {
-		progress.Note(ctx, client.KindNoEvents, "the nodes that answered have no event of %s in this period; to see which nodes run it and keep its events: {form explain %s}", name, name)
+		progress.Note(ctx, client.KindNoEvents,
+			"the nodes that answered have no event of %s in this period; to see which nodes run it and keep its events: {form explain %s}", name, name)
 	}
 	for _, e := range found {
 		if err := p.deliverOnce(e); err != nil {

@@ -68,7 +68,9 @@ func findUndoTime(ctx context.Context, c *client.Client, i api.Instance, r api.R
 }
 
 // readLogUntil keeps the last count lines. A zero end means no limit.
-func readLogUntil(ctx context.Context, c *client.Client, i api.Instance, r api.Replica, o api.LogOptions, count int, end time.Time) (lines []api.LogLine, err error) {
+func readLogUntil(
+	ctx context.Context, c *client.Client, i api.Instance, r api.Replica, o api.LogOptions, count int, end time.Time,
+) (lines []api.LogLine, err error) {
 	err = c.ReplicaLog(ctx, r.Node, i.ID, o, func(l api.LogLine) error {
 		if l, ok := FilterService(i, l); ok && (end.IsZero() || !l.Time.After(end)) {
 			l.Slot = r.Slot

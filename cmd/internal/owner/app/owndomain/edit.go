@@ -93,7 +93,8 @@ func (e Edit) Apply(ctx context.Context, spec appspec.Spec, mine []appspec.Spec)
 	}
 	for i, r := range slices.Concat(e.File, e.Restore) {
 		if other := d.findHolder(r); other != "" {
-			progress.Warn(ctx, Kind, "%s does not get the domain %s, because %s has it\nhint: to move it: {form domain add %[1]s %[2]s --move}", spec.Name, r.Address(), other)
+			progress.Warn(ctx, Kind, "%s does not get the domain %s, because %s has it\nhint: to move it: {form domain add %[1]s %[2]s --move}",
+				spec.Name, r.Address(), other)
 			continue
 		}
 		if i < len(e.File) {
@@ -106,7 +107,8 @@ func (e Edit) Apply(ctx context.Context, spec appspec.Spec, mine []appspec.Spec)
 	}
 	for i, r := range slices.Concat(e.Ensure, e.Set) {
 		if other := d.findHolder(r); other != "" {
-			return nil, usererr.Errorf(api.ExitFailed, "%s belongs to your instance %s", r.Address(), other).Hint("to move it to an existing instance: {form domain add %s %s --move}", spec.Name, r.Address())
+			return nil, usererr.Errorf(api.ExitFailed, "%s belongs to your instance %s", r.Address(), other).
+				Hint("to move it to an existing instance: {form domain add %s %s --move}", spec.Name, r.Address())
 		}
 		if i >= len(e.Ensure) || r.String() != r.Address() || domain.Index(d.rules, r.Address()) < 0 {
 			d.putRule(ctx, r)
@@ -206,7 +208,8 @@ func (d *draft) encodeRules() (out []string, err error) {
 	}
 	encoded, err := stmt.Marshal(out)
 	if count := len(reach.CurrentDomains(out)); err == nil && (count > domain.MaxRules || len(encoded) > appspec.MaxValue) {
-		return nil, usererr.Errorf(api.ExitUsage, "%s would have %d domains in %d bytes; the limits are %d and %d", d.spec.Name, count, len(encoded), domain.MaxRules, appspec.MaxValue).
+		return nil, usererr.Errorf(api.ExitUsage, "%s would have %d domains in %d bytes; the limits are %d and %d",
+			d.spec.Name, count, len(encoded), domain.MaxRules, appspec.MaxValue).
 			Hint("see which it has: {form domain ls %s}", d.spec.Name)
 	}
 	return out, err

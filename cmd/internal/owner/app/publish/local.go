@@ -102,7 +102,8 @@ func warnPublicCredentials(ctx context.Context, s *store.Store, root *rootnode.R
 	}
 	slices.Sort(found)
 	if found = slices.Compact(found); len(found) > 0 {
-		progress.Warn(ctx, packer.KindCredentials, "these files look like credentials, and anybody can read a published pack: %s\nhint: to leave them out, list them in .formignore or .dockerignore, and build again",
+		progress.Warn(ctx, packer.KindCredentials, "these files look like credentials, and anybody can read a published pack: %s\n"+
+			"hint: to leave them out, list them in .formignore or .dockerignore, and build again",
 			strings.Join(found[:min(len(found), maxShownFiles)], ", "))
 	}
 	return nil

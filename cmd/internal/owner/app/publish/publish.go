@@ -154,12 +154,14 @@ func NewPlan(ctx context.Context, c *client.Client, r Request) (Plan, error) {
 	err = c.WithStore(ctx, func(s *store.Store) (err error) {
 		if out.Root, err = packs.Ensure(ctx, c, s, pack); err != nil {
 			if _, notBase := s.Base(ctx, pack); notBase == nil {
-				return usererr.Errorf(api.ExitUsage, "%s is a base, and not a pack", pack).Hint("a base is published with each pack that uses it; to list the packs: {form pack ls}")
+				return usererr.Errorf(api.ExitUsage, "%s is a base, and not a pack", pack).
+					Hint("a base is published with each pack that uses it; to list the packs: {form pack ls}")
 			}
 			return err
 		}
 		if out.Root.Parent != nil && !r.History {
-			return usererr.Errorf(api.ExitUsage, "the pack is a commit, so it also contains the files of every earlier commit, even those that were deleted or changed since; nothing was published").
+			return usererr.Errorf(api.ExitUsage,
+				"the pack is a commit, so it also contains the files of every earlier commit, even those that were deleted or changed since; nothing was published").
 				Hint("to publish all of that, add --with-history").Hint("or build a pack from a Formfile")
 		}
 		if !r.History {
@@ -233,11 +235,15 @@ func Apply(ctx context.Context, c *client.Client, planned Plan) (Publication, er
 	switch {
 	case list[at].Packages || !hasInstalls(planned.Root):
 	case planned.Packages.Defined():
-		progress.Warn(ctx, client.KindPublish, "the connected node does not serve the packages, so nobody can rebuild the pack from it; it may have no more room for them\nhint: repeat the command, or try another node with --peer")
+		progress.Warn(ctx, client.KindPublish,
+			"the connected node does not serve the packages, so nobody can rebuild the pack from it; it may have no more room for them\n"+
+				"hint: repeat the command, or try another node with --peer")
 	case slot.Packages != "":
 		progress.Note(ctx, client.KindPublish, "the connected node lacks the published packages\nhint: to send them: {form pack publish %s --packages}", planned.Pack)
 	default:
-		progress.Note(ctx, client.KindPublish, "the packages of INSTALL are not published, because they may come from a private archive; others need them to rebuild the pack\nhint: to publish them too: {form pack publish %s --packages}", planned.Pack)
+		progress.Note(ctx, client.KindPublish,
+			"the packages of INSTALL are not published, because they may come from a private archive; others need them to rebuild the pack\n"+
+				"hint: to publish them too: {form pack publish %s --packages}", planned.Pack)
 	}
 	return list[at], nil
 }
@@ -291,9 +297,11 @@ func warnLimitedService(ctx context.Context, p Publication) {
 	case p.URL == "":
 		progress.Warn(ctx, client.KindPublish, "the pack is published, but the connected node's gateway is off"+elsewhere)
 	case !p.Kept:
-		progress.Warn(ctx, client.KindPublish, "the connected node has no more room for the published packs of public members, so it keeps this one only while an instance uses it"+elsewhere)
+		progress.Warn(ctx, client.KindPublish,
+			"the connected node has no more room for the published packs of public members, so it keeps this one only while an instance uses it"+elsewhere)
 	case strings.HasPrefix(p.URL, "http://127.") || strings.HasPrefix(p.URL, "http://[::1]"):
-		progress.Note(ctx, client.KindPublish, "this URL works only on the node's own host\nhint: its operator can open the gateway to others: formd run --gateway 0.0.0.0:3003")
+		progress.Note(ctx, client.KindPublish,
+			"this URL works only on the node's own host\nhint: its operator can open the gateway to others: formd run --gateway 0.0.0.0:3003")
 	}
 }
 

@@ -117,8 +117,10 @@ func (f nodeFacts) describe(n api.Node, keepers SecretKeepers) Reader {
 	if n.Live == "dead" {
 		running = "ran a replica when it last answered"
 	}
-	runs := add(among(f.signed.Claims(spec.ID)), slices.ContainsFunc(f.reported.Replicas, func(o api.Replica) bool { return o.Node == n.Key }), running, allParts, nil)
-	isPresent := runs || add(among(f.listCopies()), slices.Contains(appinfo.PresentHosts(f.reported), n.Key), "keeps a copy", []string{PartDisk, PartFiles}, allParts)
+	runs := add(among(f.signed.Claims(spec.ID)),
+		slices.ContainsFunc(f.reported.Replicas, func(o api.Replica) bool { return o.Node == n.Key }), running, allParts, nil)
+	isPresent := runs ||
+		add(among(f.listCopies()), slices.Contains(appinfo.PresentHosts(f.reported), n.Key), "keeps a copy", []string{PartDisk, PartFiles}, allParts)
 	votes := !isPresent && add(among(f.signed.Copies(spec.ID)), false, "votes on takeovers", nil, allParts)
 	storesDisks := false
 	if !isPresent {
@@ -135,7 +137,8 @@ func (f nodeFacts) describe(n api.Node, keepers SecretKeepers) Reader {
 	isStandby := add(false, !isProven && arePassedOn && slices.Contains(keepers.standbys, n.Key), "is its standby", nil, allParts)
 	hasSecrets := add(isProven, isStandby || arePassedOn && slices.Contains(keepers.reported, n.Key), hasItsSecrets, []string{PartSecrets}, nil)
 	hasDataNow := hasData(r.Reads)
-	ran := add(false, !runs && slices.Contains(f.former.Ran, n.Key), "ran a replica earlier", []string{PartMemory, PartDisk, PartTraffic, PartLogs, PartFiles}, nil)
+	ran := add(false, !runs && slices.Contains(f.former.Ran, n.Key), "ran a replica earlier",
+		[]string{PartMemory, PartDisk, PartTraffic, PartLogs, PartFiles}, nil)
 	add(false, !isPresent && !ran && slices.Contains(f.former.HadCopy, n.Key), "kept a copy earlier", []string{PartDisk, PartFiles}, nil)
 	_, isRemembered := f.former.LeftAt[n.Key]
 	if !hasSecrets && !isPresent {

@@ -154,7 +154,9 @@ func FindAudience(ctx context.Context, c *client.Client, i api.Instance) (a Audi
 }
 
 // ListForSpec lists the readers that an instance has with this spec. v has the owner's statements.
-func ListForSpec(ctx context.Context, c *client.Client, v *crdt.View, spec appspec.Spec, i api.Instance, disks []client.NodeDisk, isLocked bool) ([]Reader, error) {
+func ListForSpec(
+	ctx context.Context, c *client.Client, v *crdt.View, spec appspec.Spec, i api.Instance, disks []client.NodeDisk, isLocked bool,
+) ([]Reader, error) {
 	facts, err := loadNodeFacts(ctx, c, v, spec, i)
 	if err != nil {
 		return nil, err
@@ -173,7 +175,8 @@ func listReadersFrom(ctx context.Context, c *client.Client, v *crdt.View, spec a
 		return nil, err
 	}
 	owner := Reader{Kind: ReaderOwner, Key: spec.Owner, Why: "owns it"}.reading(allParts, nil)
-	out := limitReaders(slices.Concat([]Reader{owner}, ListKeys(v.Devices(spec.Owner), spec), nodes, futureHosts(facts.hosts, facts.signed.Root())), spec, isLocked)
+	out := limitReaders(slices.Concat([]Reader{owner}, ListKeys(v.Devices(spec.Owner), spec), nodes, futureHosts(facts.hosts, facts.signed.Root())),
+		spec, isLocked)
 	return slices.Concat(out, backupReaders(spec), public), nil
 }
 
@@ -190,7 +193,9 @@ func publicReaders(ctx context.Context, c *client.Client, spec appspec.Spec) (ou
 	if err != nil {
 		return nil, err
 	}
-	members := Reader{Kind: ReaderMembers, Why: "every member can read its settings and its status, without the values of variables and the app's output"}.reading([]string{PartSettings}, nil)
+	members := Reader{
+		Kind: ReaderMembers, Why: "every member can read its settings and its status, without the values of variables and the app's output",
+	}.reading([]string{PartSettings}, nil)
 	if plain := appinfo.ListPlainVariables(spec.Env); len(plain) > 0 {
 		members.Why += ", and the unsealed values of " + strings.Join(plain, ", ")
 	}

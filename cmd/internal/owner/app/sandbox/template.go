@@ -50,7 +50,8 @@ func (p *Pool) findTemplate(ctx context.Context, c *client.Client, name string) 
 			return err
 		}
 		if root.Run.Project != "" || root.Run.Confidential != "" || root.Run.PrivateFiles != "" {
-			return usererr.Errorf(api.ExitUsage, "the template %s is confidential, has private files or belongs to a compose project", name).Hint("build a plain pack with {form pack build}")
+			return usererr.Errorf(api.ExitUsage, "the template %s is confidential, has private files or belongs to a compose project", name).
+				Hint("build a plain pack with {form pack build}")
 		}
 		if name != p.cfg.Template && !isBuilt {
 			if err := refuseApp(ctx, c, name, source, root); err != nil {

@@ -78,7 +78,8 @@ func mayRunProgram(i api.Instance) bool {
 
 func restartFor(ctx context.Context, c *client.Client, i api.Instance, name string) error {
 	if i.Confidential && appinfo.WhyUndone(i) != "" { // see edit.RequireTrustedServing
-		return usererr.Errorf(api.ExitFailed, "the change of %s is signed, but %s was not restarted, because a node reports that its last release is undone", name, i.Name).
+		return usererr.Errorf(api.ExitFailed, "the change of %s is signed, but %s was not restarted, because a node reports that its last release is undone",
+			name, i.Name).
 			Hint("to keep the previous release: {form rollback %s}", i.Name).Hint("then: {form restart %s}", i.Name)
 	}
 	client.NoteWholeVM(ctx, i)

@@ -97,9 +97,11 @@ func Read(ctx context.Context, c *client.Client, i api.Instance, name string) (e
 		return all[at], nil
 	}
 	if _, isVariable := i.Spec.AllVariables()[name]; isVariable {
-		return edit.Secret{}, usererr.Errorf(api.ExitNotFound, "the variable %.80q of %s is no secret", name, i.Name).Hint("to see it: {form inspect %s --json}", i.Name)
+		return edit.Secret{}, usererr.Errorf(api.ExitNotFound, "the variable %.80q of %s is no secret", name, i.Name).
+			Hint("to see it: {form inspect %s --json}", i.Name)
 	}
-	return edit.Secret{}, usererr.Errorf(api.ExitNotFound, "the app of %s gets no secret or variable %.80q", i.Name, name).Hint("to list them: {form secret ls %s}", i.Name)
+	return edit.Secret{}, usererr.Errorf(api.ExitNotFound, "the app of %s gets no secret or variable %.80q", i.Name, name).
+		Hint("to list them: {form secret ls %s}", i.Name)
 }
 
 // Set sets a secret, and returns the number of nodes that can read it. env says whether the
@@ -164,7 +166,8 @@ func Remove(ctx context.Context, c *client.Client, i api.Instance, name string) 
 		return err
 	}
 	if bundle, err := edit.OpenBundle(c, p.Author.Secrets(i.ID)); err == nil && bundle[name] != "" {
-		progress.Note(ctx, client.KindSecrets, "at its next start, %s gets the %s of its last deployed file again\nhint: to see that value: {form secret get %[1]s %[2]s}", i.Name, name)
+		progress.Note(ctx, client.KindSecrets,
+			"at its next start, %s gets the %s of its last deployed file again\nhint: to see that value: {form secret get %[1]s %[2]s}", i.Name, name)
 	}
 	return p.AfterSecretChange(ctx, name)
 }

@@ -137,7 +137,8 @@ func RemoveSitePassword(ctx context.Context, c *client.Client, i api.Instance) e
 }
 
 func openSitePassword(ctx context.Context, c *client.Client, i api.Instance) (w *edit.SecretWriter, spec appspec.Spec, err error) {
-	if err := cmp.Or(c.RequireOwner(i), c.RequireOwnersKey("change of a site's password"), client.RequireWholeSite(i, "password", "site", "password", "set")); err != nil {
+	if err := cmp.Or(c.RequireOwner(i), c.RequireOwnersKey("change of a site's password"),
+		client.RequireWholeSite(i, "password", "site", "password", "set")); err != nil {
 		return nil, spec, err
 	}
 	if w, err = edit.NewSecretWriter(ctx, c, i); err == nil {
@@ -180,16 +181,19 @@ func checkExceptedPorts(spec *appspec.Spec, except []int, wasDecided bool) error
 	site, _ := reach.SitePort(spec)
 	for _, n := range except {
 		if n == site.Number {
-			return usererr.Errorf(api.ExitUsage, "--except-port: %d is the port of the site of %s", n, spec.Name).Hint("to open the site: {form site password rm %s}", spec.Name)
+			return usererr.Errorf(api.ExitUsage, "--except-port: %d is the port of the site of %s", n, spec.Name).
+				Hint("to open the site: {form site password rm %s}", spec.Name)
 		} else if slices.Contains(reach.DomainPorts(spec), n) {
-			return usererr.Errorf(api.ExitUsage, "--except-port: a domain of %s leads to port %d, and every domain needs the password", spec.Name, n).Hint("to see its domains: {form domain ls %s}", spec.Name)
+			return usererr.Errorf(api.ExitUsage, "--except-port: a domain of %s leads to port %d, and every domain needs the password", spec.Name, n).
+				Hint("to see its domains: {form domain ls %s}", spec.Name)
 		} else if !reach.IsPublic(spec, "tcp", n) {
 			return usererr.Errorf(api.ExitUsage, "--except-port: %s has no public TCP port %d", spec.Name, n).Hint("to see its ports: {form inspect %s}", spec.Name)
 		}
 	}
 	for _, p := range reach.PublicPorts(spec) {
 		if p.Proto == "tcp" && p != site && !slices.Contains(reach.DomainPorts(spec), p.Number) && except == nil && !wasDecided {
-			return usererr.Errorf(api.ExitUsage, "%s has the further public TCP port %d, which would then answer only HTTP requests with the password", spec.Name, p.Number).
+			return usererr.Errorf(api.ExitUsage, "%s has the further public TCP port %d, which would then answer only HTTP requests with the password",
+				spec.Name, p.Number).
 				Hint("to leave that port as it is: {form site password set %s --except-port %d}", spec.Name, p.Number).
 				Hint("to protect all ports: {form site password set %s --except-port none}", spec.Name)
 		}
@@ -218,8 +222,9 @@ func AwaitSitePassword(ctx context.Context, c *client.Client, i api.Instance, sa
 				break
 			}
 			if !wakeup.Sleep(limited, passwordPollPause) {
-				return cmp.Or[error](ctx.Err(), usererr.Errorf(api.ExitTimeout, "the change is signed, but node %s may still serve %s as before: %v", c.NodeName(ctx, r.Node), i.Name, err).
-					Hint("check that node with {form node ls}, and run the command again"))
+				return cmp.Or[error](ctx.Err(),
+					usererr.Errorf(api.ExitTimeout, "the change is signed, but node %s may still serve %s as before: %v", c.NodeName(ctx, r.Node), i.Name, err).
+						Hint("check that node with {form node ls}, and run the command again"))
 			}
 		}
 	}

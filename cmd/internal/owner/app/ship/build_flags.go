@@ -173,7 +173,8 @@ func refuseMissingArgs(spec appspec.Spec, folder packer.Folder, build packer.Req
 	if len(missing) == 0 {
 		return nil
 	}
-	return usererr.Errorf(api.ExitUsage, "%s was built with --build-arg %s, and form stores no such value; nothing was changed", spec.Name, strings.Join(missing, ", ")).
+	return usererr.Errorf(api.ExitUsage, "%s was built with --build-arg %s, and form stores no such value; nothing was changed",
+		spec.Name, strings.Join(missing, ", ")).
 		Hint("give it again: %s", lists.Join(missing, " ", func(name string) string { return "--build-arg " + name + "=VALUE" })).Hint(resetHint)
 }
 

@@ -60,7 +60,8 @@ func (pl *planner) checkCommits(ctx context.Context) error {
 			Hint("to see them: {form pack history %s}", inUse.Name).
 			Hint("once the source has all of them that you need, add --drop-commits")
 	}
-	progress.Note(ctx, client.KindCommit, "this release discards %s; a disk that was committed keeps its own files\nhint: to run the committed pack again: {form update %s %s}", lost, inUse.Name, inUse.Pack)
+	progress.Note(ctx, client.KindCommit, "this release discards %s; a disk that was committed keeps its own files\n"+
+		"hint: to run the committed pack again: {form update %s %s}", lost, inUse.Name, inUse.Pack)
 	return nil
 }
 
@@ -97,7 +98,8 @@ func warnNoPrivateFiles(ctx context.Context, name string, p *Plan) {
 	first := storerun.PrivateSecret(p.Root.Run.PrivateFiles, 0)
 	if p.Root.Run.PrivateFiles != "" && !slices.ContainsFunc(p.had, func(s crdt.Secret) bool { return s.Name == first }) &&
 		!slices.ContainsFunc(p.request.Secrets, func(s edit.Secret) bool { return s.Name == first }) {
-		progress.Warn(ctx, client.KindCommit, "%s runs without the keys and .env files that the commit kept out of this pack, because it lacks their secret %s", name, first)
+		progress.Warn(ctx, client.KindCommit, "%s runs without the keys and .env files that the commit kept out of this pack, because it lacks their secret %s",
+			name, first)
 	}
 }
 
@@ -144,6 +146,7 @@ func KeepCommits(ctx context.Context, c *client.Client, s *store.Store, old apps
 			return next, err
 		}
 	}
-	progress.Note(ctx, client.KindCommit, "%s keeps what was committed, because its image and files are unchanged\nhint: to discard that, add --drop-commits", old.Name)
+	progress.Note(ctx, client.KindCommit, "%s keeps what was committed, because its image and files are unchanged\nhint: to discard that, add --drop-commits",
+		old.Name)
 	return id, nil
 }

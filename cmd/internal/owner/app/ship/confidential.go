@@ -95,7 +95,8 @@ func RefuseGrantOptions(name string, o grant.Options) error {
 	if o.IsZero() {
 		return nil
 	}
-	return usererr.Errorf(api.ExitUsage, "--allow-simulated, --min-firmware, --chip and --plain-peer apply only to confidential instances, and %s is ordinary; nothing was changed", name).
+	return usererr.Errorf(api.ExitUsage,
+		"--allow-simulated, --min-firmware, --chip and --plain-peer apply only to confidential instances, and %s is ordinary; nothing was changed", name).
 		Hint("to create a confidential instance, add --confidential, or write CONFIDENTIAL in its Formfile")
 }
 
@@ -105,11 +106,14 @@ func RequireSameKind(c *client.Client, s appspec.Spec, root *rootnode.Root) erro
 	case s.IsConfidential() && !isConfidential:
 		e := usererr.Errorf(api.ExitUsage, "%s is confidential, and this pack is not; an instance never changes between the two, so nothing was changed", s.Name)
 		if c.RunsLocked(s, nil) {
-			return e.Hint("to update it, add --confidential=locked, or write CONFIDENTIAL locked in its Formfile").Hint("to copy its files, first unlock it: ship with --confidential=on")
+			return e.Hint("to update it, add --confidential=locked, or write CONFIDENTIAL locked in its Formfile").
+				Hint("to copy its files, first unlock it: ship with --confidential=on")
 		}
 		return hintCopyFiles(e.Hint("to update it, add --confidential, or write CONFIDENTIAL in its Formfile"), s.Name)
 	case !s.IsConfidential() && isConfidential:
-		return hintCopyFiles(usererr.Errorf(api.ExitUsage, "%s is ordinary, and this pack is confidential; an instance never changes between the two, so nothing was changed", s.Name), s.Name)
+		return hintCopyFiles(usererr.Errorf(api.ExitUsage,
+			"%s is ordinary, and this pack is confidential; an instance never changes between the two, so nothing was changed", s.Name),
+			s.Name)
 	}
 	return nil
 }
@@ -136,7 +140,8 @@ func (p *Plan) refuseHiddenVariables(name string) error {
 	if !isBundled || !client.IsLocked(p.Root) {
 		return nil
 	}
-	return usererr.Errorf(api.ExitUsage, "%s cannot be locked: its visitors must see the name of each variable, and those from a compose file or a long --env-file are hidden; nothing was changed", name).
+	return usererr.Errorf(api.ExitUsage,
+		"%s cannot be locked: its visitors must see the name of each variable, and those from a compose file or a long --env-file are hidden; nothing was changed", name).
 		Hint("leave out locked, or ship it from a Formfile under a new name, with --secret-env NAME for each private variable").
 		Hint("in a compose file, environment, env_file and secrets all need hidden variables")
 }
@@ -172,7 +177,8 @@ func checkConfidentialHosts(ctx context.Context, c *client.Client, s appspec.Spe
 		return usererr.Errorf(api.ExitFailed, "%s is confidential, and no node runs confidential guests; nothing was changed", s.Name).
 			Hint("add a node with AMD SEV-SNP, or start one with: formd run --tee simulated")
 	case len(able) == 0:
-		e := usererr.Errorf(api.ExitFailed, "%s is confidential, and no node has AMD SEV-SNP; nothing was changed", s.Name).Hint("add such a node; to check a machine, run there: {form doctor}")
+		e := usererr.Errorf(api.ExitFailed, "%s is confidential, and no node has AMD SEV-SNP; nothing was changed", s.Name).
+			Hint("add such a node; to check a machine, run there: {form doctor}")
 		if simulates {
 			return e.Hint("to try it on the simulated nodes, UNPROTECTED, add --allow-simulated")
 		}
@@ -199,8 +205,9 @@ func refreshGrant(ctx context.Context, c *client.Client, i api.Instance, g *apps
 	}
 	next, isCurrent, err := keyholder.WithRevocationLists(c, g, offered)
 	if err == nil && !isCurrent && !g.Simulated && i.ID != "" {
-		progress.Warn(ctx, client.KindConfidential, "no host of %s has a current revocation list of AMD, so its guests may accept a certificate that AMD has revoked\n"+
-			"hint: let its hosts reach kdsintf.amd.com before the next release", i.Name)
+		progress.Warn(ctx, client.KindConfidential,
+			"no host of %s has a current revocation list of AMD, so its guests may accept a certificate that AMD has revoked\n"+
+				"hint: let its hosts reach kdsintf.amd.com before the next release", i.Name)
 	}
 	return next, err
 }

@@ -47,7 +47,9 @@ func (pl *planner) refuseConflicts(ctx context.Context) error {
 // FindConflictsWithPack returns the first instance or service whose data would hide files of root, and those paths. inUse
 // is the pack that runs. It finds none unless s has the new layers. Neither does it for a commit: only the new guest
 // can tell whether that has come from its own disk.
-func FindConflictsWithPack(ctx context.Context, c *client.Client, s *store.Store, i api.Instance, inUse string, root *rootnode.Root) (name string, paths []string) {
+func FindConflictsWithPack(
+	ctx context.Context, c *client.Client, s *store.Store, i api.Instance, inUse string, root *rootnode.Root,
+) (name string, paths []string) {
 	if root.Parent != nil {
 		return "", nil
 	}
@@ -118,7 +120,8 @@ func conflictError(name string, paths []string, isCompose bool) error {
 	case isCompose:
 		e.Hint("to delete the app's version at this and each later release, list %s below ephemeral in x-formation", lists.Join(named, ", ", strconv.Quote))
 	default:
-		e.Hint("to delete the app's version at this and each later release: %s", lists.Join(named, " ", func(p string) string { return "--ephemeral=" + phrase.ShellWord(p) }))
+		e.Hint("to delete the app's version at this and each later release: %s",
+			lists.Join(named, " ", func(p string) string { return "--ephemeral=" + phrase.ShellWord(p) }))
 	}
 	if isCompose {
 		return e

@@ -84,7 +84,8 @@ func planCopies(ctx context.Context, c *client.Client, s *store.Store, p *Plan, 
 	case r.continuesHistory() || written.Mode == "" || written == has:
 		return has, nil
 	case has.Mode != "" && !changesInstruction(ctx, c, s, p):
-		progress.Note(ctx, client.KindCopies, "%s keeps --replicate %s, although its pack has REPLICATE %s\nhint: to follow the pack: {form update %[1]s --replicate %[4]s}",
+		progress.Note(ctx, client.KindCopies,
+			"%s keeps --replicate %s, although its pack has REPLICATE %s\nhint: to follow the pack: {form update %[1]s --replicate %[4]s}",
 			next.Name, flagValue(has), written, flagValue(written))
 		return has, nil
 	}
@@ -113,7 +114,8 @@ func warnAboutCopies(ctx context.Context, c *client.Client, next appspec.Spec, n
 		return err
 	}
 	if len(eligibleNodes(hosts.Spec, hosts.Nodes)) < storerun.MinCopies {
-		progress.Warn(ctx, client.KindCopies, "%s confirms no write until a second node keeps a copy, because its mode is strict\nhint: add a node, or: {form update %[1]s --replicate sync}", next.Name)
+		progress.Warn(ctx, client.KindCopies, "%s confirms no write until a second node keeps a copy, because its mode is strict\n"+
+			"hint: add a node, or: {form update %[1]s --replicate sync}", next.Name)
 	}
 	return nil
 }
@@ -160,8 +162,9 @@ func warnFarStandbys(ctx context.Context, c *client.Client, id string, before, a
 	if err != nil {
 		c.Logger().Debug("cannot measure the way to the standbys", "err", err)
 	} else if trip >= farRoundTrip {
-		progress.Warn(ctx, client.KindCopies, "the nearest node that can keep a copy of %s is %s away from %s, so each fsync takes that much longer, and a database's commit about twice that\n"+
-			"hint: to avoid the wait, and risk the last 5 s of writes: write REPLICATE async in its Formfile, or run: {form update %[1]s --replicate async}",
+		progress.Warn(ctx, client.KindCopies,
+			"the nearest node that can keep a copy of %s is %s away from %s, so each fsync takes that much longer, and a database's commit about twice that\n"+
+				"hint: to avoid the wait, and risk the last 5 s of writes: write REPLICATE async in its Formfile, or run: {form update %[1]s --replicate async}",
 			after.Name, trip.Round(time.Millisecond), c.NodeName(ctx, holder))
 	}
 }

@@ -57,7 +57,9 @@ func NewDiskName() string { return strings.ToLower(rand.Text()[:10]) }
 
 // chooseDisk lets the replicas keep their disks, unless the owner has given those up: by --new-disk, or by EPHEMERAL
 // if the files differ.
-func chooseDisk(ctx context.Context, c *client.Client, s *store.Store, old appspec.Spec, id cid.Cid, root *rootnode.Root, o Request) (choice DiskChoice, err error) {
+func chooseDisk(
+	ctx context.Context, c *client.Client, s *store.Store, old appspec.Spec, id cid.Cid, root *rootnode.Root, o Request,
+) (choice DiskChoice, err error) {
 	choice = DiskChoice{pack: id, Name: NewDiskName()}
 	if old.ID == "" {
 		return choice, nil
@@ -76,7 +78,9 @@ func chooseDisk(ctx context.Context, c *client.Client, s *store.Store, old appsp
 		if changes, err := changesLock(c, old, before, root); err != nil {
 			return choice, err
 		} else if changes && o.KeepDisk {
-			return choice, usererr.Errorf(api.ExitUsage, "%s cannot keep its disk between CONFIDENTIAL and CONFIDENTIAL locked, because a locked guest erases its disk at each start; nothing was changed", old.Name).
+			return choice, usererr.Errorf(api.ExitUsage,
+				"%s cannot keep its disk between CONFIDENTIAL and CONFIDENTIAL locked, because a locked guest erases its disk at each start; nothing was changed",
+				old.Name).
 				Hint("omit --keep-disk; the volumes stay, and the present disk is set aside for seven days")
 		} else if changes {
 			o.NewDisk = true
@@ -145,7 +149,8 @@ func chooseDisk(ctx context.Context, c *client.Client, s *store.Store, old appsp
 		choice.replaces = true
 		choice.note = replacedDiskNote(old.Name, !o.NewDisk, old.Pack != choice.pack.String())
 		if old.Labels[nodelabel.Volumes] == nodelabel.VolumesKept {
-			choice.note = advice.Textf("%s keeps its volumes; files that it wrote elsewhere stay on its old disk, which is set aside for seven days\nhint: to list such disks: {form disk ls %[1]s}", old.Name)
+			choice.note = advice.Textf("%s keeps its volumes; files that it wrote elsewhere stay on its old disk, which is set aside for seven days\n"+
+				"hint: to list such disks: {form disk ls %[1]s}", old.Name)
 			if old.Pack != choice.pack.String() {
 				choice.note = advice.Textf("%s\nhint: to undo this release: {form rollback %s}", choice.note, old.Name)
 			}

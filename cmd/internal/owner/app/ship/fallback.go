@@ -54,7 +54,9 @@ func warnKeptSettings(ctx context.Context, r edit.ServingRelease, p *Plan) {
 		}
 	}
 	if kept = append(kept, storerun.DescribeSecrets(secrets)...); len(kept) > 0 {
-		progress.Warn(ctx, client.KindSettings, "%s keeps the values that its undone release gave to %s\nhint: to ship without them, first run: {form rollback %[1]s}", p.After.Name, strings.Join(kept, ", "))
+		progress.Warn(ctx, client.KindSettings,
+			"%s keeps the values that its undone release gave to %s\nhint: to ship without them, first run: {form rollback %[1]s}",
+			p.After.Name, strings.Join(kept, ", "))
 	}
 }
 

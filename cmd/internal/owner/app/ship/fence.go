@@ -125,11 +125,13 @@ func AwaitFence(ctx context.Context, c *client.Client, instance string) error {
 		var down, pending error
 		for _, r := range i.Replicas {
 			if r.Live == "dead" {
-				down = usererr.Errorf(api.ExitUnreachable, "the fence of %s is signed, but node %s %w; a VM there keeps the former one until the node returns", i.Name, c.NodeName(ctx, r.Node), ErrHostDown).
+				down = usererr.Errorf(api.ExitUnreachable, "the fence of %s is signed, but node %s %w; a VM there keeps the former one until the node returns",
+					i.Name, c.NodeName(ctx, r.Node), ErrHostDown).
 					Hint("check that node with {form node ls}")
 			} else if err := checkFenceOn(ctx, c, r.Node, i); err != nil {
 				if _, noKey := c.Key(); noKey != nil { // as for the root's fence around another owner
-					return usererr.Errorf(api.ExitFailed, "the fence of %s is signed, but form needs a key to ask node %s about it: %v", i.Name, c.NodeName(ctx, r.Node), noKey).
+					return usererr.Errorf(api.ExitFailed, "the fence of %s is signed, but form needs a key to ask node %s about it: %v",
+						i.Name, c.NodeName(ctx, r.Node), noKey).
 						Hint("run {form kit init}, and then this command again")
 				}
 				pending = usererr.Errorf(api.ExitTimeout, "the fence of %s is signed, but node %s may not enforce it yet: %v", i.Name, c.NodeName(ctx, r.Node), err).

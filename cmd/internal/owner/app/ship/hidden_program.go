@@ -115,8 +115,9 @@ func (pl *planner) checkFilledVolume(ctx context.Context, service string, next *
 	if program == "" {
 		return nil
 	} else if present == nil {
-		progress.Warn(ctx, KindHiddenProgram, "the volume at %s of %s covers its code, such as %q; a volume is filled only once, so form will refuse releases that change those files\n"+
-			"hint: mount the volume only at the folder with the app's data", v.path, name, program)
+		progress.Warn(ctx, KindHiddenProgram,
+			"the volume at %s of %s covers its code, such as %q; a volume is filled only once, so form will refuse releases that change those files\n"+
+				"hint: mount the volume only at the folder with the app's data", v.path, name, program)
 		return nil
 	}
 	before, err := pl.readFolder(ctx, pack, present, v.path, true)
@@ -136,8 +137,11 @@ func (pl *planner) checkFilledVolume(ctx context.Context, service string, next *
 		progress.Warn(ctx, KindHiddenProgram, "%s goes on with the code in its volume at %s, and does not see this release's change of %q", name, v.path, changed[0])
 		return nil
 	}
-	return usererr.Errorf(api.ExitFailed, "%s would go on running its earlier code, because its volume at %s is filled only once, and hides this release's change of %q; nothing was changed", name, v.path, changed[0]).
-		Hint("to run the new code with the present data, keep the volume and the WORKDIR, put the code into a folder outside %s, and name it there in the entrypoint", v.path).
+	return usererr.Errorf(api.ExitFailed,
+		"%s would go on running its earlier code, because its volume at %s is filled only once, and hides this release's change of %q; nothing was changed",
+		name, v.path, changed[0]).
+		Hint("to run the new code with the present data, keep the volume and the WORKDIR, put the code into a folder outside %s, and name it there in the entrypoint",
+			v.path).
 		Hint("or go on with the code that the volume has: --keep-disk")
 }
 

@@ -86,7 +86,8 @@ func PlanHostChange(ctx context.Context, c *client.Client, before, s appspec.Spe
 		switch {
 		case leaveNow && !l.Allows(n):
 			if hasData {
-				progress.Warn(ctx, client.KindHosts, "%s leaves its data on %s; a replica without a copy on a remaining host starts empty\nhint: to bring a backup back: {form restore FILE}", s.Name, name)
+				progress.Warn(ctx, client.KindHosts, "%s leaves its data on %s; a replica without a copy on a remaining host starts empty\n"+
+					"hint: to bring a backup back: {form restore FILE}", s.Name, name)
 			}
 		case l.Allows(n):
 		case hasData && !withCopies:
@@ -169,7 +170,8 @@ func dropFormerRecipients(ctx context.Context, c *client.Client, id, former stri
 		return err
 	}
 	if g := p.Grant(); g == nil || g.Simulated {
-		progress.Note(ctx, client.KindHosts, "%s may have kept the secrets and the data of %s; if you distrust it, change them: {form secret set %[2]s KEY}", former, i.Name)
+		progress.Note(ctx, client.KindHosts, "%s may have kept the secrets and the data of %s; if you distrust it, change them: {form secret set %[2]s KEY}",
+			former, i.Name)
 	}
 	_, err = p.Reencrypt(ctx, "")
 	return err

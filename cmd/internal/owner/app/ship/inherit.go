@@ -180,7 +180,8 @@ func (h *Inheritance) keepConfidential(context.Context) error {
 	r := &h.plan.request
 	for _, s := range h.sources {
 		if s.Spec.IsConfidential() && !h.isConfidential() {
-			return h.hintSeparation(usererr.Errorf(api.ExitUsage, "%s was confidential, and %s would now give its secrets to its hosts; nothing was changed", s.Spec.Name, h.name).
+			return h.hintSeparation(usererr.Errorf(api.ExitUsage, "%s was confidential, and %s would now give its secrets to its hosts; nothing was changed",
+				s.Spec.Name, h.name).
 				Hint("add --confidential again"), s)
 		}
 		if was := s.Spec.Grant; was != nil && h.plan.IsNew() && r.Conditions == nil {
@@ -188,7 +189,9 @@ func (h *Inheritance) keepConfidential(context.Context) error {
 			r.Conditions.Chips = was.Chips
 			for family, a := range r.Conditions.Firmware {
 				b := was.Firmware[family]
-				r.Conditions.Firmware[family] = appspec.FirmwareLevels{Boot: max(a.Boot, b.Boot), TEE: max(a.TEE, b.TEE), SNP: max(a.SNP, b.SNP), Microcode: max(a.Microcode, b.Microcode)}
+				r.Conditions.Firmware[family] = appspec.FirmwareLevels{
+					Boot: max(a.Boot, b.Boot), TEE: max(a.TEE, b.TEE), SNP: max(a.SNP, b.SNP), Microcode: max(a.Microcode, b.Microcode),
+				}
 			}
 		}
 	}
@@ -216,7 +219,8 @@ func (h *Inheritance) keepHosts(ctx context.Context) error {
 		}
 		others := appinfo.WithoutKeys(hosts, allowed)
 		if hosts = appinfo.WithoutKeys(hosts, others); len(hosts) == 0 || len(others) > 0 && !p.IsNew() {
-			return usererr.Errorf(api.ExitUsage, "%s takes the place of %s, whose hosts are only %s, but would run on others; nothing was changed", h.name, s, h.Client.NodeNames(ctx, allowed)).
+			return usererr.Errorf(api.ExitUsage, "%s takes the place of %s, whose hosts are only %s, but would run on others; nothing was changed",
+				h.name, s, h.Client.NodeNames(ctx, allowed)).
 				Hint("choose the hosts, for example: --on %s", strings.Join(HostsOf(allowed), ","))
 		}
 		from = append(from, s.String())

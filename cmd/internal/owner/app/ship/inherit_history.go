@@ -117,7 +117,8 @@ func askMissed(ctx context.Context, c *client.Client, host stmt.Key, s Source) (
 func RefuseClaimedHosts(ctx context.Context, c *client.Client, sources []Source) error {
 	for _, s := range sources {
 		if len(s.claimedHosts) > 0 && !s.SkipHosts {
-			return usererr.Errorf(api.ExitUsage, "a node reports that %s had the hosts %s, and this machine cannot verify that; nothing was changed", s, c.NodeNames(ctx, s.claimedHosts)).
+			return usererr.Errorf(api.ExitUsage, "a node reports that %s had the hosts %s, and this machine cannot verify that; nothing was changed",
+				s, c.NodeNames(ctx, s.claimedHosts)).
 				Hint("if they are right, run the command with --on %s", strings.Join(HostsOf(s.claimedHosts), ","))
 		}
 	}

@@ -30,7 +30,8 @@ func Upgrade(ctx context.Context, c *client.Client, i api.Instance, finish await
 	case err != nil:
 		return false, err
 	case done.Plan != nil:
-		progress.Note(ctx, packer.KindBase, "%s gets the kernel %s instead of %s, and keeps its disk\nhint: to undo this: {form rollback %[1]s}", i.Name, done.To, done.From)
+		progress.Note(ctx, packer.KindBase, "%s gets the kernel %s instead of %s, and keeps its disk\nhint: to undo this: {form rollback %[1]s}",
+			i.Name, done.To, done.From)
 		if finish.Wait && !appinfo.IsStopped(i) {
 			err = await.Ready(ctx, c, i.ID, await.Release{Pack: done.Plan.Pack.String(), All: finish.All})
 		}
@@ -97,14 +98,16 @@ func signWithNewestKernel(ctx context.Context, c *client.Client, s *store.Store,
 		return cid.Undef, err
 	}
 	if versions.From = base.KernelPackageVersion(); versions.From == "" {
-		return cid.Undef, usererr.Errorf(api.ExitFailed, "the base %s has no kernel of Debian, so form does not replace it", base.Name).Hint("ship the app on a newer base")
+		return cid.Undef, usererr.Errorf(api.ExitFailed, "the base %s has no kernel of Debian, so form does not replace it", base.Name).
+			Hint("ship the app on a newer base")
 	}
 	p, next := packs.NewPacker(c, s), *root
 	newest, err := p.FindNewerKernel(ctx, base, root.Run.Image != "")
 	versions.To = versions.From
 	if newest == nil {
 		if err == nil {
-			progress.Note(ctx, packer.KindBase, "form knows no newer kernel than %s\nhint: to get Debian's kernel of today: %s", versions.From, packer.AdviseOnKernel(base))
+			progress.Note(ctx, packer.KindBase, "form knows no newer kernel than %s\nhint: to get Debian's kernel of today: %s",
+				versions.From, packer.AdviseOnKernel(base))
 		}
 		return cid.Undef, err
 	} else if err != nil {

@@ -118,7 +118,8 @@ func requireSameSecrets(ctx context.Context, c *client.Client, p *Plan) error {
 	if len(changed) == 0 {
 		return nil
 	}
-	return usererr.Errorf(api.ExitNotAllowed, "only the owner's own key can change the secrets of %s, and these differ: %s", p.Before.Name, strings.Join(storerun.DescribeSecrets(changed), ", ")).
+	return usererr.Errorf(api.ExitNotAllowed, "only the owner's own key can change the secrets of %s, and these differ: %s",
+		p.Before.Name, strings.Join(storerun.DescribeSecrets(changed), ", ")).
 		Hint("run the command once with the owner's key; this key can then ship with the same values")
 }
 
@@ -164,7 +165,8 @@ func findChangedSecrets(ctx context.Context, c *client.Client, p *Plan, values m
 	if len(failures) == 0 {
 		failures = append(failures, errors.New("no node has them"))
 	}
-	return nil, usererr.Errorf(api.ExitNotAllowed, "a limited key needs a node of %s to confirm that its secrets are unchanged: %v", i.Name, errors.Join(failures...)).
+	return nil, usererr.Errorf(api.ExitNotAllowed, "a limited key needs a node of %s to confirm that its secrets are unchanged: %v",
+		i.Name, errors.Join(failures...)).
 		Hint("check its nodes: {form status %s}", i.Name).Hint(client.UseOwnersKey)
 }
 

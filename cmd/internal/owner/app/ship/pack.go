@@ -171,7 +171,8 @@ func compareDraft(ctx context.Context, c *client.Client, s *store.Store, d packe
 		return d, d.CheckArgs(present)
 	}
 	d.ID, d.Root = cid.MustParse(spec.Pack), present
-	progress.Note(ctx, client.KindSettings, "%s keeps its files, because its source is unchanged\nhint: to ship the results of a new build, add --no-cache", spec.Name)
+	progress.Note(ctx, client.KindSettings, "%s keeps its files, because its source is unchanged\nhint: to ship the results of a new build, add --no-cache",
+		spec.Name)
 	_, err := packs.Ensure(ctx, c, s, d.ID)
 	return d, err
 }
@@ -188,7 +189,8 @@ func earlierOverrides(ctx context.Context, c *client.Client, s *store.Store, spe
 		return nil, usererr.Errorf(api.ExitFailed, "%s has volumes, but the pack that declares them cannot be found", spec.Name).
 			Hint("try again when its node answers, or repeat its --volume and other flags and add --reset")
 	}
-	return nil, usererr.Errorf(api.ExitFailed, "the pack of %s has the flags of earlier ships, such as --memory, and cannot be found; nothing was changed", spec.Name).
+	return nil, usererr.Errorf(api.ExitFailed, "the pack of %s has the flags of earlier ships, such as --memory, and cannot be found; nothing was changed",
+		spec.Name).
 		Hint("try again when its node answers, or repeat those flags and add --reset")
 }
 
@@ -203,10 +205,12 @@ func warnLostSettings(ctx context.Context, name string, present, next *rootnode.
 		return
 	}
 	if next.Run.MemoryBytes < present.Run.MemoryBytes && next.Run.Image != "" && !o.Overrides.Has("memory") {
-		progress.Warn(ctx, client.KindSettings, "the memory of %s shrinks to %s\nhint: to keep it: {form update %s --memory %s}", name, phrase.Bytes(next.Run.MemoryBytes), name, FormfileSize(present.Run.MemoryBytes))
+		progress.Warn(ctx, client.KindSettings, "the memory of %s shrinks to %s\nhint: to keep it: {form update %s --memory %s}",
+			name, phrase.Bytes(next.Run.MemoryBytes), name, FormfileSize(present.Run.MemoryBytes))
 	}
 	if next.Run.VCPU < present.Run.VCPU && next.Run.Image != "" && !o.Overrides.Has("cpus") {
-		progress.Warn(ctx, client.KindSettings, "%s shrinks to %s\nhint: to keep the current number: {form update %s --cpus %d}", name, phrase.Count(next.Run.VCPU, "virtual CPU"), name, present.Run.VCPU)
+		progress.Warn(ctx, client.KindSettings, "%s shrinks to %s\nhint: to keep the current number: {form update %s --cpus %d}",
+			name, phrase.Count(next.Run.VCPU, "virtual CPU"), name, present.Run.VCPU)
 	}
 }
 

@@ -172,8 +172,9 @@ func (pl *planner) noteDisk(ctx context.Context) error {
 		progress.Note(ctx, client.KindDisk, "%s", pl.disk.note)
 	}
 	if covered := strings.Join(p.CoveredFolders, ", "); covered != "" && r.swap == nil && p.Root.Run.Project == "" {
-		progress.Warn(ctx, client.KindSettings, "%s gets a volume at %s, which starts as a copy of that folder; if the folder was a volume before, it shows the data of that time instead\n"+
-			"hint: the present files stay on the disk; to see them again, ship without that volume", pl.name, covered)
+		progress.Warn(ctx, client.KindSettings,
+			"%s gets a volume at %s, which starts as a copy of that folder; if the folder was a volume before, it shows the data of that time instead\n"+
+				"hint: the present files stay on the disk; to see them again, ship without that volume", pl.name, covered)
 	}
 	return nil
 }

@@ -35,7 +35,8 @@ func (pl *planner) refuseSplit(ctx context.Context) error {
 	isNumberGiven := r.Replicas > 0 || p.Root.Run.Replicas > 0 || p.Root.Run.Project != ""
 	runsSeveral := p.After.Replicas > 1 && p.After.Partition != appspec.PartitionFence
 	if runsSeveral && !isNumberGiven && !r.continuesHistory() && endsStoringNothing(ctx, pl.c, pl.store, p) {
-		return usererr.Errorf(api.ExitFailed, "%s begins to store data, and each of its %d replicas would keep its own; nothing was changed", pl.name, p.After.Replicas).
+		return usererr.Errorf(api.ExitFailed, "%s begins to store data, and each of its %d replicas would keep its own; nothing was changed",
+			pl.name, p.After.Replicas).
 			Hint("to keep the data in one version, with copies, add --replicas 1").Hint("if each replica may have its own data, add --separate-data")
 	}
 	if r.NewDisk && len(p.Root.Run.Volumes) == 0 {

@@ -63,7 +63,8 @@ func noteRotatedVariables(ctx context.Context, p *Plan, key ed25519.PrivateKey) 
 	for _, name := range slices.Sorted(maps.Keys(vars)) {
 		hasOwn := slices.ContainsFunc(p.had, func(s crdt.Secret) bool { return s.Name == name && s.Env })
 		if hasOwn && !slices.Contains(p.Secrets, name) && !(edit.Secret{Name: name, Value: []byte(vars[name]), Env: true}).IsCurrent(p.had, key) {
-			progress.Note(ctx, KindInherited, "%s keeps the value that {form secret set} gave to %s\nhint: to use that of the file: {form secret rm %[1]s %[2]s}", p.Before.Name, name)
+			progress.Note(ctx, KindInherited, "%s keeps the value that {form secret set} gave to %s\nhint: to use that of the file: {form secret rm %[1]s %[2]s}",
+				p.Before.Name, name)
 		}
 	}
 }
@@ -125,7 +126,8 @@ func keepBundledVariables(ctx context.Context, c *client.Client, p *Plan, delete
 		delete(kept, name)
 	}
 	if len(kept) > 0 {
-		progress.Note(ctx, client.KindSecrets, "%s keeps variables that this ship does not name: %s\nhint: to drop them, remove all variables of the file, and ship again: {form secret rm %[1]s %[3]s}",
+		progress.Note(ctx, client.KindSecrets, "%s keeps variables that this ship does not name: %s\n"+
+			"hint: to drop them, remove all variables of the file, and ship again: {form secret rm %[1]s %[3]s}",
 			p.Before.Name, appinfo.ListPaths(slices.Sorted(maps.Keys(kept))), storerun.VariablesSecret(0))
 	}
 	bundle, err := BundleVariables(all)

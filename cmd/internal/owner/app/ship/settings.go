@@ -67,7 +67,8 @@ func (w Settings) Check(name string) error {
 	if w.Replicas < 0 || w.Replicas > appspec.MaxReplicas {
 		return usererr.Errorf(api.ExitUsage, "--replicas: %d is not between 1 and %d", w.Replicas, appspec.MaxReplicas)
 	}
-	if err := cmp.Or(w.Reach.check(), w.Env.Check("--env", checkEnv), w.Labels.Check("--label", checkLabel), edit.RefuseReservedLabels(w.Labels.Drop, name)); err != nil {
+	if err := cmp.Or(w.Reach.check(), w.Env.Check("--env", checkEnv),
+		w.Labels.Check("--label", checkLabel), edit.RefuseReservedLabels(w.Labels.Drop, name)); err != nil {
 		return err
 	}
 	if w.Region != nil && len(*w.Region) > maxRegion {

@@ -95,7 +95,8 @@ func (r Request) Check() error {
 	case r.KeepDisk && r.NewDisk:
 		return usererr.Errorf(api.ExitUsage, "--keep-disk and --new-disk cannot be combined")
 	case r.ReadyWithin < 0 || r.ReadyWithin > appspec.MaxReadyWithin:
-		return usererr.Errorf(api.ExitUsage, "--ready-within: %s is not between 0 and %s", r.ReadyWithin, appspec.MaxReadyWithin).Hint("for example: --ready-within 10m")
+		return usererr.Errorf(api.ExitUsage, "--ready-within: %s is not between 0 and %s", r.ReadyWithin, appspec.MaxReadyWithin).
+			Hint("for example: --ready-within 10m")
 	case r.Hold != nil && *r.Hold < 0:
 		return usererr.Errorf(api.ExitUsage, "--hold: %s is negative", *r.Hold)
 	}

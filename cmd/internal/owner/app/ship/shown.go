@@ -34,7 +34,8 @@ func CheckShownPlan(ctx context.Context, c *client.Client, p *Plan) error {
 }
 
 func (p *Plan) staleError() error {
-	return usererr.Errorf(api.ExitFailed, "%s was not shipped: %w", p.After.Name, edit.ErrStalePlan).Hint("check it, and ship again: {form status %s}", p.After.Name)
+	return usererr.Errorf(api.ExitFailed, "%s was not shipped: %w", p.After.Name, edit.ErrStalePlan).
+		Hint("check it, and ship again: {form status %s}", p.After.Name)
 }
 
 // PlannedReaders lists the readers of the instance as a plan would leave it. It does not look for former hosts.

@@ -68,7 +68,8 @@ func (w *Settings) ChooseSSHKeys(ctx context.Context, c *client.Client, before a
 		}
 	}
 	for _, r := range readers.ListKeys(nil, appspec.Spec{SSHKeys: kept}) {
-		progress.Note(ctx, KindInherited, "%s keeps the SSH key %s of another kit\nhint: to remove such keys: {form update %[1]s --ssh-key none}", before.Name, r.Name)
+		progress.Note(ctx, KindInherited, "%s keeps the SSH key %s of another kit\nhint: to remove such keys: {form update %[1]s --ssh-key none}",
+			before.Name, r.Name)
 	}
 	for _, r := range readers.ListKeys(nil, appspec.Spec{SSHKeys: lost}) {
 		progress.Note(ctx, KindInherited, "%s loses the SSH key %s, which neither --ssh-key nor this kit names", before.Name, r.Name)

@@ -80,7 +80,8 @@ func (s Survey) warnOfBadAddresses(ctx context.Context, findings []Finding) (fou
 	for _, a := range lists.Unique(all) {
 		if !slices.Contains(owned, a) {
 			found = true
-			progress.Warn(ctx, owndomain.Kind, "the record %s leads to no ingress that answers, so some visitors wait or fail\nhint: start the node at that address, or delete the record",
+			progress.Warn(ctx, owndomain.Kind, "the record %s leads to no ingress that answers, so some visitors wait or fail\n"+
+				"hint: start the node at that address, or delete the record",
 				addressRecord(findings[0].Host, a))
 		}
 	}
@@ -95,11 +96,13 @@ func (s Survey) adviseSecondIngress(ctx context.Context, findings []Finding) {
 	}
 	f := leading[0]
 	if s.isProxied(f) { // the others do not trust the proxy, so they would get no certificate
-		progress.Note(ctx, owndomain.Kind, "%s depends on the ingress %s\nhint: to survive its death, give another ingress the same ingress-trusted-proxy, and add it to the proxy", f.Host, f.NodeName)
+		progress.Note(ctx, owndomain.Kind, "%s depends on the ingress %s\n"+
+			"hint: to survive its death, give another ingress the same ingress-trusted-proxy, and add it to the proxy", f.Host, f.NodeName)
 	} else if records := formatRecords(s.chooseIngresses(findings)); records != "" {
 		progress.Note(ctx, owndomain.Kind, "%s depends on the ingress %s; to survive its death, add to DNS:%s", f.Host, f.NodeName, records)
 	} else {
-		progress.Note(ctx, owndomain.Kind, "%s depends on the ingress %s\nhint: to survive its death, add another: {form node add USER@HOST --ingress}", f.Host, f.NodeName)
+		progress.Note(ctx, owndomain.Kind, "%s depends on the ingress %s\nhint: to survive its death, add another: {form node add USER@HOST --ingress}",
+			f.Host, f.NodeName)
 	}
 }
 

@@ -100,7 +100,8 @@ func (cs certificates) chooseReaders(ctx context.Context, host string, named []s
 			Hint("name each ingress that gets the new key, as in --ingress %s", k.Short())
 	}
 	if len(readers) == 0 {
-		return nil, usererr.Errorf(api.ExitNotAllowed, "an ingress can read the certificate's key, and form knows of none that is yours and has this version; nothing was changed").
+		return nil, usererr.Errorf(api.ExitNotAllowed,
+			"an ingress can read the certificate's key, and form knows of none that is yours and has this version; nothing was changed").
 			Hint("name one that you trust with --ingress NODE; to list the nodes: {form node ls}")
 	}
 	return readers, nil
@@ -123,7 +124,8 @@ func (cs certificates) signNew(ctx context.Context, i api.Instance, r Addition) 
 		return nil, err
 	}
 	if !sitecert.HasRoom(cs.view, cs.owner, r.Host) {
-		return nil, usererr.Errorf(api.ExitFailed, "you have brought certificates for %d hosts, which is the limit", sitecert.MaxHosts).Hint("omit --cert, so that the ingress gets one")
+		return nil, usererr.Errorf(api.ExitFailed, "you have brought certificates for %d hosts, which is the limit", sitecert.MaxHosts).
+			Hint("omit --cert, so that the ingress gets one")
 	}
 	if leaf := r.Certificate.Leaf; len(r.Certificate.Certificate) == 1 && !bytes.Equal(leaf.RawIssuer, leaf.RawSubject) {
 		progress.Warn(ctx, owndomain.Kind, "the file has no intermediate certificate, so only clients that trust %.100q itself accept it\n"+
@@ -140,7 +142,8 @@ func (cs certificates) sign(registers []crdt.Sealed) (raws [][]byte, _ error) {
 	for _, r := range registers {
 		raw, err := crdt.SignSealed(cs.key, cs.network, r)
 		if errors.Is(err, stmt.ErrTooLarge) {
-			return nil, usererr.Errorf(api.ExitUsage, "the certificate with its key, or its issuers, would take more than 8 KiB; nothing was changed").Hint("order one with fewer names, or with an ECDSA key")
+			return nil, usererr.Errorf(api.ExitUsage, "the certificate with its key, or its issuers, would take more than 8 KiB; nothing was changed").
+				Hint("order one with fewer names, or with an ECDSA key")
 		} else if err != nil {
 			return nil, err
 		}
@@ -164,7 +167,8 @@ func confirmCertificate(ctx context.Context, c *client.Client, host string, cert
 }
 
 func (cs certificates) noteReaders(ctx context.Context, r crdt.Sealed) {
-	progress.Note(ctx, owndomain.Kind, "%s has your certificate until %s; these nodes can read its key: %s", r.Name, time.Unix(r.Expires, 0).UTC().Format(time.DateOnly),
+	progress.Note(ctx, owndomain.Kind, "%s has your certificate until %s; these nodes can read its key: %s",
+		r.Name, time.Unix(r.Expires, 0).UTC().Format(time.DateOnly),
 		lists.Join(r.Nodes, ", ", func(k stmt.Key) string { return cs.c.NodeName(ctx, k) }))
 }
 

@@ -238,7 +238,8 @@ func (s Survey) Advise(ctx context.Context, r domain.Rule) {
 	f, ok := Best(chosen)
 	switch {
 	case !ok:
-		progress.Warn(ctx, owndomain.Kind, "no ingress node serves %s, so %s leads nowhere yet\nhint: on a node with a public address, set ingress = true in formd.toml", s.Instance.Name, r.Address())
+		progress.Warn(ctx, owndomain.Kind,
+			"no ingress node serves %s, so %s leads nowhere yet\nhint: on a node with a public address, set ingress = true in formd.toml", s.Instance.Name, r.Address())
 	case len(f.Records) > 0:
 		var text strings.Builder
 		text.WriteString(formatRecords(chosen))
@@ -248,7 +249,8 @@ func (s Survey) Advise(ctx context.Context, r domain.Rule) {
 		}
 		fmt.Fprintf(&text, "\nthat is the ingress %s, which %s", f.NodeName, reads)
 		if len(chosen) > 1 {
-			fmt.Fprintf(&text, "; with %s, which does too, the site survives the death of one", lists.Join(chosen[1:], " and ", func(o Finding) string { return o.NodeName }))
+			fmt.Fprintf(&text, "; with %s, which does too, the site survives the death of one",
+				lists.Join(chosen[1:], " and ", func(o Finding) string { return o.NodeName }))
 		}
 		if f.State == api.SiteUnproven {
 			fmt.Fprintf(&text, "\nit does not serve the name yet: %s", f.Reason)
@@ -266,9 +268,11 @@ func (s Survey) Advise(ctx context.Context, r domain.Rule) {
 			progress.Warn(ctx, owndomain.Kind, "%s: %s", r.Address(), f.PortProblem)
 		}
 	case f.TakenByOwner: // as while form up swaps the domains of two services
-		progress.Note(ctx, owndomain.Kind, "%s leads to %s once your other instance has given up that name\nhint: to check it: {form domain check %s}", r.Address(), s.Instance.Name, r.Host)
+		progress.Note(ctx, owndomain.Kind, "%s leads to %s once your other instance has given up that name\nhint: to check it: {form domain check %s}",
+			r.Address(), s.Instance.Name, r.Host)
 	case f.Problem != "" && f.Problem != problemOrdering:
-		progress.Warn(ctx, owndomain.Kind, "%s does not work at the ingress %s: %s\nhint: to see every ingress: {form domain check %s}", r.Address(), f.NodeName, f.Problem, r.Host)
+		progress.Warn(ctx, owndomain.Kind, "%s does not work at the ingress %s: %s\nhint: to see every ingress: {form domain check %s}",
+			r.Address(), f.NodeName, f.Problem, r.Host)
 	}
 }
 

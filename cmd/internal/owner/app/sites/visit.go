@@ -100,7 +100,8 @@ func askProxy(proxy http.RoundTripper, address string, request *http.Request, gr
 		return fmt.Sprintf("the proxy at %s redirects in a circle; let it reach the ingress by HTTPS", address)
 	}
 	if answer.StatusCode >= http.StatusBadGateway {
-		return fmt.Sprintf("the proxy at %s answers %d; check the address of its origin, and the firewalls of the server and its provider", address, answer.StatusCode)
+		return fmt.Sprintf("the proxy at %s answers %d; check the address of its origin, and the firewalls of the server and its provider",
+			address, answer.StatusCode)
 	} else if !greets {
 		return ""
 	}

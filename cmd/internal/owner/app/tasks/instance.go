@@ -76,7 +76,9 @@ func makeTaskSpec(source appspec.Spec, t guestwire.Task, r taskRequest) appspec.
 		s.Name = r.Instance.Name[:min(len(r.Instance.Name), appspec.MaxWord-len(suffix))] + suffix
 		s.Env = client.Edits{Set: map[string]string{appinfo.ServiceVariable: r.Instance.Service}, Drop: []string{names.ServicesVariable}}.ApplyTo(s.Env)
 	}
-	s.Labels = client.Edits{Set: map[string]string{nodelabel.Tasks: nodelabel.TasksRun}, Drop: []string{nodelabel.Volumes, nodelabel.Copies}}.ApplyTo(source.Labels)
+	s.Labels = client.Edits{
+		Set: map[string]string{nodelabel.Tasks: nodelabel.TasksRun}, Drop: []string{nodelabel.Volumes, nodelabel.Copies},
+	}.ApplyTo(source.Labels)
 	s.SetFence(source.Fence.Network())
 	r.hosts.Apply(&s)
 	if r.root != nil {

@@ -125,7 +125,8 @@ func noteNoVolumes(ctx context.Context, c *client.Client, r Request) {
 	if r.Command.TTY {
 		flags = []string{"-it"}
 	}
-	progress.Note(ctx, KindTask, "the task does not see the volumes of %s%s, and whatever it writes there is discarded\nhint: to work on the real data: {form exec %s %[1]s -- %[4]s}",
+	progress.Note(ctx, KindTask, "the task does not see the volumes of %s%s, and whatever it writes there is discarded\n"+
+		"hint: to work on the real data: {form exec %s %[1]s -- %[4]s}",
 		i.Name, paths, flags, r.Command.Argv)
 }
 
@@ -137,7 +138,9 @@ func pushTaskPack(ctx context.Context, c *client.Client, s *store.Store, r *task
 	if err != nil {
 		return err
 	}
-	if r.pack, r.root, err = ship.CompletePack(ctx, c, ship.Request{Draft: draft, Overrides: build.Overrides, Name: build.Name, Instance: r.Instance.ID}); err != nil {
+	if r.pack, r.root, err = ship.CompletePack(ctx, c, ship.Request{
+		Draft: draft, Overrides: build.Overrides, Name: build.Name, Instance: r.Instance.ID,
+	}); err != nil {
 		return err
 	}
 	if client.IsLocked(r.root) {

@@ -140,7 +140,8 @@ func (c *Client) RequireCurrent(s appspec.Spec) error {
 	if err != nil || !r.Deleted && s.Epoch >= r.Epoch {
 		return err
 	}
-	return usererr.Errorf(api.ExitFailed, "the connected node shows an older state of the confidential instance %s than this machine has seen; nothing was changed", s.Name).
+	return usererr.Errorf(api.ExitFailed,
+		"the connected node shows an older state of the confidential instance %s than this machine has seen; nothing was changed", s.Name).
 		Hint("try again in a moment, or choose another node with --peer").
 		Hint("if all nodes have lost the later state, delete %s", c.memory.File(s.Owner, s.ID))
 }
@@ -167,14 +168,16 @@ func (c *Client) CheckName(ctx context.Context, v *crdt.View, owner stmt.Key, wo
 	}
 	for _, r := range records {
 		if _, exists := v.Instance(r.ID); !exists {
-			return usererr.Errorf(api.ExitNotAllowed, "%s is confidential (%s), but the connected node shows neither that instance nor its deletion; nothing was sent", word, r.ID).
+			return usererr.Errorf(api.ExitNotAllowed, "%s is confidential (%s), but the connected node shows neither that instance nor its deletion; nothing was sent",
+				word, r.ID).
 				Hint("choose another node with --peer").Hint("if the instance no longer exists, or belongs to another network, delete %s", c.memory.File(owner, r.ID))
 		}
 	}
 	if mayBeNew || slices.ContainsFunc(records, func(r grant.Record) bool { return r.ID == id }) {
 		return nil
 	}
-	return usererr.Errorf(api.ExitNotAllowed, "%s is confidential (%s), but the connected node offers %s in its place; nothing was sent", word, records[0].ID, cmp.Or(id, "an ordinary instance")).
+	return usererr.Errorf(api.ExitNotAllowed, "%s is confidential (%s), but the connected node offers %s in its place; nothing was sent",
+		word, records[0].ID, cmp.Or(id, "an ordinary instance")).
 		Hint("distrust that node, and choose another with --peer")
 }
 
@@ -234,6 +237,7 @@ func (c *Client) RequireGrantedPack(ctx context.Context, id, pack string) error 
 	if err != nil || slices.Contains(r.Packs, pack) {
 		return err
 	}
-	return usererr.Errorf(api.ExitNotAllowed, "a node reports that %s once ran the pack %s, and this machine cannot verify that; the pack could read all its data, so nothing was changed", s.Name, pack).
+	return usererr.Errorf(api.ExitNotAllowed,
+		"a node reports that %s once ran the pack %s, and this machine cannot verify that; the pack could read all its data, so nothing was changed", s.Name, pack).
 		Hint("run the command on the machine that shipped that pack").Hint("or, if you trust the pack, ship it yourself: {form update %s %s}", s.Name, pack)
 }

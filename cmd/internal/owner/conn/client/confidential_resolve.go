@@ -27,7 +27,8 @@ func (q query) check(s appspec.Spec) error {
 	if s.ID == q.word || isCalled && (q.owner.IsZero() || q.owner == s.Owner) {
 		return nil
 	}
-	return usererr.Errorf(api.ExitNotAllowed, "the connected node offers %s as %s, but that instance is %s of the owner %s; nothing was sent", s.ID, q.word, s.Name, s.Owner).
+	return usererr.Errorf(api.ExitNotAllowed, "the connected node offers %s as %s, but that instance is %s of the owner %s; nothing was sent",
+		s.ID, q.word, s.Name, s.Owner).
 		Hint("distrust that node, and choose another with --peer")
 }
 
@@ -102,7 +103,8 @@ func (c *Client) checkAddress(owner stmt.Key, address string, i api.Instance) er
 	if err != nil || !slices.ContainsFunc(records, func(r grant.Record) bool { return !r.Deleted }) {
 		return err
 	}
-	return usererr.Errorf(api.ExitNotAllowed, "the connected node says that %s belongs to an ordinary instance, but it could belong to a confidential one; nothing was sent", address).
+	return usererr.Errorf(api.ExitNotAllowed,
+		"the connected node says that %s belongs to an ordinary instance, but it could belong to a confidential one; nothing was sent", address).
 		Hint("use the name of the instance that you mean; that node says %.63q", i.Name)
 }
 

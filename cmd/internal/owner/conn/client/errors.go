@@ -66,7 +66,10 @@ func Explain(err error) (text string, hints []advice.Text, code int) {
 	case errors.As(err, &listen):
 		return text, nil, api.ExitFailed
 	case errors.Is(err, keystore.ErrPassword):
-		return text, []advice.Text{advice.Textf("form reads the password from FORM_PASSWORD, FORM_PASSWORD_FILE, PASSWORD or the kit's password file, in this order"), advice.Textf(LostPasswordHint)}, api.ExitNotAllowed
+		return text, []advice.Text{
+			advice.Textf("form reads the password from FORM_PASSWORD, FORM_PASSWORD_FILE, PASSWORD or the kit's password file, in this order"),
+			advice.Textf(LostPasswordHint),
+		}, api.ExitNotAllowed
 	case errors.Is(err, keystore.ErrExposed):
 		return text, hint("if anyone may have read this key, replace it: {form key new --force}"), api.ExitNotAllowed
 	case errors.Is(err, keystore.ErrFormat):
@@ -132,7 +135,8 @@ func explainUnreachable(u *swarm.UnreachableError) (text string, hints []advice.
 			hints = append(hints, advice.Textf("check that formd runs on that machine and that its port is reachable from here; {form doctor} on that machine may help"))
 		}
 		if len(u.Peers) > 0 && !u.IsOneNode {
-			hints = append(hints, advice.Textf("if your network has another node, name it once, and the kit remembers it: {form ls --peer ADDRESS}; {form node status} on that node prints its address"))
+			hints = append(hints,
+				advice.Textf("if your network has another node, name it once, and the kit remembers it: {form ls --peer ADDRESS}; {form node status} on that node prints its address"))
 		} else {
 			hints = append(hints, advice.Textf("to see which nodes are reachable: {form net peers}, {form node ls}"))
 		}
@@ -142,7 +146,8 @@ func explainUnreachable(u *swarm.UnreachableError) (text string, hints []advice.
 	switch {
 	case errors.Is(err, fs.ErrNotExist):
 		text += ": there is no such socket"
-		hints = append(hints, advice.Textf("start a daemon with formd run, which prints its socket in the \"ready\" line; if formd is running, its socket was deleted, so restart it"))
+		hints = append(hints,
+			advice.Textf("start a daemon with formd run, which prints its socket in the \"ready\" line; if formd is running, its socket was deleted, so restart it"))
 		if u.NoNetwork {
 			hints = append(hints, advice.Textf("if you have no network yet, make a server your first node: {form node add USER@HOST}"))
 		}

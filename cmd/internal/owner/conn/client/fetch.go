@@ -55,7 +55,8 @@ func (c *Client) FetchPack(ctx context.Context, s *store.Store, id cid.Cid) erro
 	err = s.Fetch(ctx, id, store.FetchOptions{From: from, Progress: func(p store.Progress) { task.Progress(p.Done, p.Total) }})
 	if errors.Is(err, store.ErrNoPeer) && len(holders.Nodes) > 0 {
 		c.cfg.Logger.Debug("no node gives the pack", "err", err)
-		return cmp.Or[error](c.findRefusal(ctx, id, from), usererr.Errorf(ExitCode(err), "fetch %s: %w", id, store.ErrNoPeer).Hint("to see the answer of each node, add --debug"))
+		return cmp.Or[error](c.findRefusal(ctx, id, from),
+			usererr.Errorf(ExitCode(err), "fetch %s: %w", id, store.ErrNoPeer).Hint("to see the answer of each node, add --debug"))
 	}
 	return err
 }

@@ -67,7 +67,9 @@ func (c *Client) ReplicaLog(ctx context.Context, node stmt.Key, id string, o api
 		}
 		return peer.Logs(ctx, id, o, line)
 	}
-	conn, err := c.openOwnerStream(ctx, node, spec, ownerstream.Request{Slot: o.Slot, Logs: &ownerstream.LogOptions{Tail: o.Tail, Follow: o.Follow, Since: o.Since, Pack: o.Pack}})
+	conn, err := c.openOwnerStream(ctx, node, spec, ownerstream.Request{
+		Slot: o.Slot, Logs: &ownerstream.LogOptions{Tail: o.Tail, Follow: o.Follow, Since: o.Since, Pack: o.Pack},
+	})
 	if api.ExitCode(err) == api.ExitNotFound {
 		return usererr.Errorf(api.ExitFailed, "its log is encrypted, and can be read only while its VM runs").Hint("{form status %s}", spec.Name)
 	} else if err != nil {
@@ -119,7 +121,8 @@ func (c *Client) openOwnerStream(ctx context.Context, node stmt.Key, spec appspe
 	case ctx.Err() != nil:
 		return nil, ctx.Err()
 	case errors.Is(err, ownerstream.ErrImpostor):
-		return nil, explainProblem(api.Problemf(api.ExitNotAllowed, "node %s has connected you to something that is no guest of %s; nothing was sent", c.NodeName(ctx, node), spec.Name)).
+		return nil, explainProblem(api.Problemf(api.ExitNotAllowed, "node %s has connected you to something that is no guest of %s; nothing was sent",
+			c.NodeName(ctx, node), spec.Name)).
 			Hint("distrust that node, and name other hosts: {form update %s --on NODE,…}", spec.Name)
 	case codes.Of(err) == codes.NotAllowed && stmt.KeyOf(key) != spec.Owner:
 		scope := crdt.ScopeRead
@@ -131,7 +134,8 @@ func (c *Client) openOwnerStream(ctx context.Context, node stmt.Key, spec appspe
 	case codes.Of(err) == codes.NotAllowed:
 		return nil, api.Problemf(api.ExitNotAllowed, "%v", err)
 	case opening.Err() != nil || errors.Is(err, io.EOF) || errors.Is(err, io.ErrUnexpectedEOF):
-		return nil, explainProblem(api.Problemf(api.ExitUnreachable, "the guest of %s/%d does not answer; it may still be booting, or wait for its key", spec.Name, r.Slot)).
+		return nil, explainProblem(api.Problemf(api.ExitUnreachable, "the guest of %s/%d does not answer; it may still be booting, or wait for its key",
+			spec.Name, r.Slot)).
 			Hint("{form status %s}", spec.Name)
 	}
 	return nil, api.Problemf(api.ExitFailed, "%v", err)

@@ -30,7 +30,8 @@ func (c *Client) VolumeReplica(ctx context.Context, i api.Instance, slot int) (a
 	case at < 0:
 		return api.Replica{}, usererr.Errorf(api.ExitNotFound, "no node runs %s/%d", i.Name, slot).Hint("{form status %s}", i.Name)
 	case i.Replicas[at].Live == "dead":
-		return i.Replicas[at], usererr.Errorf(api.ExitUnreachable, "the data of %s/%d is on node %s, which does not answer", i.Name, slot, c.NodeName(ctx, i.Replicas[at].Node)).
+		return i.Replicas[at], usererr.Errorf(api.ExitUnreachable, "the data of %s/%d is on node %s, which does not answer",
+			i.Name, slot, c.NodeName(ctx, i.Replicas[at].Node)).
 			Hint("start that node again")
 	}
 	return i.Replicas[at], nil

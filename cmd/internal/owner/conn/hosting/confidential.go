@@ -23,9 +23,11 @@ func requireUnforgeable(c *client.Client, word string, n api.Node) error {
 	if n.Self && c.IsLocal() {
 		return nil
 	}
-	return usererr.Errorf(api.ExitUsage, "the hosts of a confidential instance are named by their peer IDs, because another node could pose as %s; nothing was changed", word).
+	return usererr.Errorf(api.ExitUsage,
+		"the hosts of a confidential instance are named by their peer IDs, because another node could pose as %s; nothing was changed", word).
 		Hint("the connected node says that it is %s; check that on the machine %s, with {form node status}", n.Key, word).
-		Hint("then write --on %s, or make that the default with {form kit init --yes --on}, or vouch for it with {form node vouch} and write --on %s", n.Key, client.OwnHosts)
+		Hint("then write --on %s, or make that the default with {form kit init --yes --on}, or vouch for it with {form node vouch} and write --on %s",
+			n.Key, client.OwnHosts)
 }
 
 // Verify returns a test for whether signed statements let a node run s.
@@ -61,7 +63,8 @@ func LoadMembers(ctx context.Context, c *client.Client, owner stmt.Key, further 
 		return nil, err
 	}
 	if self.Network.NetworkID() != network {
-		return nil, usererr.Errorf(api.ExitNotAllowed, "the peer's answers do not fit network %s", network.Short()).Hint("distrust that node, and choose another with --peer")
+		return nil, usererr.Errorf(api.ExitNotAllowed, "the peer's answers do not fit network %s", network.Short()).
+			Hint("distrust that node, and choose another with --peer")
 	}
 	raws, err := c.API().MeshStatements(ctx, owner)
 	return client.ViewOf(network, self.Network.Root, append(raws, further...)), err

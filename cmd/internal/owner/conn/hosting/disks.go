@@ -33,7 +33,8 @@ func WarnDisksLeftBehind(ctx context.Context, c *client.Client, now api.Instance
 		}
 	}
 	if len(nodes) > 0 {
-		progress.Warn(ctx, client.KindHosts, "the disks of earlier releases of %s stay on %s; {form disk rollback} can use them only while that node is a host\nhint: to list them: {form disk ls %[1]s}", now.Name, c.NodeNames(ctx, nodes))
+		progress.Warn(ctx, client.KindHosts, "the disks of earlier releases of %s stay on %s; {form disk rollback} can use them only while that node is a host\n"+
+			"hint: to list them: {form disk ls %[1]s}", now.Name, c.NodeNames(ctx, nodes))
 	}
 	return nil
 }

@@ -185,7 +185,8 @@ func Check(ctx context.Context, c *client.Client, l List) error {
 	}
 	progress.Note(ctx, client.KindHosts, "hosts of %s: %s", s.Name, strings.Join(able, ", "))
 	if s.HasCopies() && len(l.Allowed()) == 2 && len(l.Nodes) > 2 {
-		progress.Warn(ctx, client.KindHosts, "only the two hosts of %s may vote, so a takeover needs its owner\nhint: name a third node with --on; a witness is enough", s.Name)
+		progress.Warn(ctx, client.KindHosts,
+			"only the two hosts of %s may vote, so a takeover needs its owner\nhint: name a third node with --on; a witness is enough", s.Name)
 	}
 	for _, text := range problems {
 		progress.Warn(ctx, client.KindHosts, "not all hosts of %s can run it now: %s", s.Name, text)
@@ -220,7 +221,8 @@ func CheckExposure(ctx context.Context, c *client.Client, s appspec.Spec, what s
 		return err
 	}
 	if len(names) > 0 {
-		progress.Warn(ctx, client.KindHosts, "%s names no hosts, so nodes of other operators may run it and read its %s: %s\nhint: %s", s.Name, what, strings.Join(names, ", "), nameHosts)
+		progress.Warn(ctx, client.KindHosts, "%s names no hosts, so nodes of other operators may run it and read its %s: %s\nhint: %s",
+			s.Name, what, strings.Join(names, ", "), nameHosts)
 	}
 	return nil
 }

@@ -107,7 +107,8 @@ func explainNoKeeper(ctx context.Context, c *client.Client, hosts List) error {
 	}
 	for _, n := range hosts.Nodes {
 		if reason, refused := nodelabel.RefusalIn(n.Labels, &s); refused {
-			return usererr.Errorf(api.ExitNotAllowed, "the operator of node %s refuses the instances of %s: %s", c.NodeName(ctx, n.Key), s.Owner, cmp.Or(reason, "no reason was given"))
+			return usererr.Errorf(api.ExitNotAllowed, "the operator of node %s refuses the instances of %s: %s",
+				c.NodeName(ctx, n.Key), s.Owner, cmp.Or(reason, "no reason was given"))
 		}
 	}
 	if !slices.ContainsFunc(hosts.Nodes, func(n api.Node) bool { return !nodelabel.IsWitness(n.Labels) }) {

@@ -106,7 +106,9 @@ func ChooseVoters(ctx context.Context, c *client.Client, w Voters, contract stri
 	}
 	for _, key := range picked {
 		if n, _ := hosts.Find(key); !grant.Fits(s.Labels, n.Labels) {
-			return nil, usererr.Errorf(api.ExitUsage, "--voters: %s cannot keep the key of %s, because it lacks the processor for such guests", c.NodeName(ctx, key), name).Hint("name other voters")
+			return nil, usererr.Errorf(api.ExitUsage, "--voters: %s cannot keep the key of %s, because it lacks the processor for such guests",
+				c.NodeName(ctx, key), name).
+				Hint("name other voters")
 		}
 	}
 	if !onlyForKeys || w.IsGiven() {
@@ -143,7 +145,8 @@ func pickVoters(nodes []api.Node, w Voters, name string) ([]stmt.Key, error) {
 	}
 	order := place.Order(appspec.Spec{ID: name, VCPU: 1, MemoryBytes: 1, DiskBytes: 1}, live)
 	if len(order) == 0 {
-		return nil, usererr.Errorf(api.ExitFailed, "no node can vote on %s: all are down, draining, or unable to write to their disks", name).Hint("to list the nodes: {form node ls}").Hint("or name the voters with --voters")
+		return nil, usererr.Errorf(api.ExitFailed, "no node can vote on %s: all are down, draining, or unable to write to their disks", name).
+			Hint("to list the nodes: {form node ls}").Hint("or name the voters with --voters")
 	}
 	n := min(cmp.Or(w.Count, defaultVoters), len(order))
 	return order[:n-(n+1)%2], nil // an odd number
@@ -155,9 +158,11 @@ func warnVoters(ctx context.Context, c *client.Client, hosts List, picked []stmt
 	progress.Note(ctx, client.KindVoters, "voters: %s", lists.Join(picked, " ", func(k stmt.Key) string { return c.NodeName(ctx, k) }))
 	if len(picked) < defaultVoters && len(hosts.Spec.Operators) > 0 {
 		progress.Warn(ctx, client.KindVoters, "only hosts vote, and %s has %s among its %s; while that voter is down, the instance does not run\n"+
-			"hint: name three or more hosts: {form update %[1]s --on NODE,… --voters auto}", name, phrase.Count(len(picked), "voter"), phrase.Count(len(hosts.Allowed()), "host"))
+			"hint: name three or more hosts: {form update %[1]s --on NODE,… --voters auto}",
+			name, phrase.Count(len(picked), "voter"), phrase.Count(len(hosts.Allowed()), "host"))
 	} else if len(picked) < defaultVoters {
-		progress.Warn(ctx, client.KindVoters, "only %d of %d nodes is a voter; while it is down, the instance does not run\nhint: once there are three or more nodes: {form update %s --voters auto}", len(picked), len(nodes), name)
+		progress.Warn(ctx, client.KindVoters, "only %d of %d nodes is a voter; while it is down, the instance does not run\n"+
+			"hint: once there are three or more nodes: {form update %s --voters auto}", len(picked), len(nodes), name)
 	}
 	for _, n := range nodes {
 		if slices.Contains(picked, n.Key) && nodelabel.Unwritable(n.Labels) {
@@ -171,6 +176,7 @@ func warnVoters(ctx context.Context, c *client.Client, hosts List, picked []stmt
 		}
 	}
 	if contract == appspec.PartitionFence && len(old) > 0 && 2*alive <= len(old) {
-		progress.Warn(ctx, client.KindVoters, "most of the previous voters are unreachable; if they are still alive and miss this change, they may let a second replica run")
+		progress.Warn(ctx, client.KindVoters,
+			"most of the previous voters are unreachable; if they are still alive and miss this change, they may let a second replica run")
 	}
 }

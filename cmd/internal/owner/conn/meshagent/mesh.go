@@ -127,7 +127,8 @@ func (i Identity) Address4(space wg.Space) netip.Addr { return space.Candidate4(
 
 func (m *Mesh) openDevice() (err error) {
 	m.carrier, err = carrier.New(carrier.Config{
-		Socket: m.socket, Streams: m.cfg.Swarm, Addresses: m.localAddresses, Seen: m.cfg.Swarm.ConnectedAddrs, Witnesses: m.cfg.Swarm.Witnesses, Now: m.cfg.Now, Log: m.cfg.Log,
+		Socket: m.socket, Streams: m.cfg.Swarm, Addresses: m.localAddresses,
+		Seen: m.cfg.Swarm.ConnectedAddrs, Witnesses: m.cfg.Swarm.Witnesses, Now: m.cfg.Now, Log: m.cfg.Log,
 	})
 	if err != nil {
 		return err

@@ -81,7 +81,8 @@ func (s *userStack) configureNIC(addresses []netip.Addr) tcpip.Error {
 	}
 	for _, a := range addresses {
 		at, protocol := fullAddress(netip.AddrPortFrom(a, 0))
-		if err := s.stack.AddProtocolAddress(stackNIC, tcpip.ProtocolAddress{Protocol: protocol, AddressWithPrefix: at.Addr.WithPrefix()}, stack.AddressProperties{}); err != nil {
+		if err := s.stack.AddProtocolAddress(stackNIC,
+			tcpip.ProtocolAddress{Protocol: protocol, AddressWithPrefix: at.Addr.WithPrefix()}, stack.AddressProperties{}); err != nil {
 			return err
 		}
 	}

@@ -118,7 +118,8 @@ func (s Status) CheckNames(ctx context.Context) api.Check {
 		c.State, c.Detail = "fail", strings.TrimSuffix(err.Error()+": "+s.ResolverProblem, ": ")
 		c.Fix = `make /etc/hosts writable, remove other entries for the name from it, and put "files" first in the line "hosts:" of /etc/nsswitch.conf; the interface tries again every minute`
 	case len(s.Yielded) > 0:
-		c.State, c.Detail = "warn", fmt.Sprintf("%s of %s, such as %s, lead nowhere, because another interface has them too", phrase.Count(len(s.Yielded), "name"), s.Interface, s.Yielded[0])
+		c.State, c.Detail = "warn", fmt.Sprintf("%s of %s, such as %s, lead nowhere, because another interface has them too",
+			phrase.Count(len(s.Yielded), "name"), s.Interface, s.Yielded[0])
 		c.Fix = "give the instances different names, or use their addresses from form status"
 	case example == "":
 		c.Detail = fmt.Sprintf("names in %s resolve, through %s; the interface knows of no ready instance", s.Zone, s.Resolver)

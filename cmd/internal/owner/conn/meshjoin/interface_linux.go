@@ -218,12 +218,13 @@ func (n *meshInterface) withdraw(ctx context.Context) error {
 
 func (n *meshInterface) applyRoutes() error {
 	peers, _ := n.mesh.Peers() // the mesh logs its own problems
-	c := link.Config{Name: n.Interface, MTU: meshagent.MTU, Addresses: n.mesh.Addresses(), Prefixes: []netip.Prefix{n.mesh.Space().Prefix6(), n.mesh.Space().Prefix4()}, Host: true, NoIPv6: func() {
-		if !n.noIPv6 {
-			n.noIPv6 = true
-			n.log.Warn("IPv6 is disabled on this machine; the mesh uses only IPv4")
-		}
-	}}
+	c := link.Config{Name: n.Interface, MTU: meshagent.MTU, Addresses: n.mesh.Addresses(),
+		Prefixes: []netip.Prefix{n.mesh.Space().Prefix6(), n.mesh.Space().Prefix4()}, Host: true, NoIPv6: func() {
+			if !n.noIPv6 {
+				n.noIPv6 = true
+				n.log.Warn("IPv6 is disabled on this machine; the mesh uses only IPv4")
+			}
+		}}
 	for _, p := range peers {
 		c.Peers = append(c.Peers, p.Routed...)
 	}

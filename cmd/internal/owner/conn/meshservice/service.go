@@ -155,7 +155,8 @@ func (m Machine) Install(ctx context.Context, s Service, f Files) (changed bool,
 	if m.makeDir(filepath.Dir(copied)) != nil {
 		copied = m.file(s.Interface, "form")
 	}
-	err = errors.Join(write(copied, program, 0o755), write(m.file(s.Interface, "device.json"), f.Secret, 0o600), whole.Write(m.NodesFile(s.Interface), f.Nodes, 0o600))
+	err = errors.Join(write(copied, program, 0o755), write(m.file(s.Interface, "device.json"), f.Secret, 0o600),
+		whole.Write(m.NodesFile(s.Interface), f.Nodes, 0o600))
 	if err != nil {
 		return changed, err
 	}

@@ -109,7 +109,8 @@ func TakeSnapshot(ctx context.Context, c *client.Client, s *store.Store, h clien
 	from.Instance, from.Manifest = i, backup.Describe(spec, max(h.Slot, 0))
 	from.Manifest.Settings.SecretNames = append(from.Manifest.Settings.SecretNames, lacking...)
 	if len(lacking) > 0 && !noSecrets {
-		progress.Warn(ctx, client.KindBackup, "the undone release of %s replaced secrets, and only the machine that shipped it has the values in use; the copy's app waits until you set: %s",
+		progress.Warn(ctx, client.KindBackup,
+			"the undone release of %s replaced secrets, and only the machine that shipped it has the values in use; the copy's app waits until you set: %s",
 			i.Name, strings.Join(storerun.DescribeSecrets(lacking), ", "))
 	}
 	if err := addStatements(ctx, c, &from.Manifest, spec, !noSecrets); err != nil {
@@ -193,7 +194,9 @@ func nothingToCopy(i api.Instance, noDisk checkpoints.Omission) error {
 
 // ReadSnapshot calls use with the disks of a snapshot and their sizes.
 func ReadSnapshot(ctx context.Context, c *client.Client, from Snapshot, use func(sizes api.VolumesReply, disks io.Reader) error) error {
-	disk, err := c.Volumes(ctx, from.Replica.Node, api.VolumesRequest{Instance: from.Instance.ID, Slot: from.Replica.Slot, Checkpoint: from.Checkpoint, WithDisk: from.Manifest.DiskBytes > 0})
+	disk, err := c.Volumes(ctx, from.Replica.Node, api.VolumesRequest{
+		Instance: from.Instance.ID, Slot: from.Replica.Slot, Checkpoint: from.Checkpoint, WithDisk: from.Manifest.DiskBytes > 0,
+	})
 	if err == nil {
 		defer disk.Close() // read-only
 		stop := context.AfterFunc(ctx, func() { disk.Close() })

@@ -73,7 +73,8 @@ func (f nodeFolder) Delete(ctx context.Context, name string) error {
 // CheckNodePlace refuses a place for scheduled backups that looks like a folder of the caller's machine.
 func CheckNodePlace(to string) error {
 	if strings.HasPrefix(to, ".") || strings.HasPrefix(to, "~") {
-		return usererr.Errorf(api.ExitUsage, "--to names a folder of the node, not of this machine").Hint("give its absolute path, or a plain name for a folder in the node's backup-dir")
+		return usererr.Errorf(api.ExitUsage, "--to names a folder of the node, not of this machine").
+			Hint("give its absolute path, or a plain name for a folder in the node's backup-dir")
 	}
 	return nil
 }

@@ -123,7 +123,10 @@ func (l *List) add(ctx context.Context, from place.Place, only []string) error {
 			if b.Made.After(latest) {
 				latest = b.Made
 			}
-			listed := Listed{ID: b.ID, Name: cmp.Or(b.Name, name), Instance: s.Instance, Slot: s.Slot, Made: b.Made, Node: b.Node, Bytes: b.Bytes, StoredBytes: b.Stored, birth: b.Birth, approved: b.Approved, in: &s, rank: latest}
+			listed := Listed{
+				ID: b.ID, Name: cmp.Or(b.Name, name), Instance: s.Instance, Slot: s.Slot, Made: b.Made, Node: b.Node,
+				Bytes: b.Bytes, StoredBytes: b.Stored, birth: b.Birth, approved: b.Approved, in: &s, rank: latest,
+			}
 			listed.manifest, listed.latest = manifests[n], last
 			if b.Problem != nil {
 				listed.Problem = b.Problem.Error()

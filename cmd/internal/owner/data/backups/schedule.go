@@ -117,7 +117,8 @@ func PlanSchedule(ctx context.Context, c *client.Client, i api.Instance, r Sched
 	s, err := edit.BindSchedule(c, r.ApplyTo(old), i)
 	switch {
 	case s.Place.To == "":
-		return nil, usererr.Errorf(api.ExitUsage, "%s has no schedule yet, so it needs a place", i.Name).Hint("add --to s3://BUCKET/PATH, or --to with a folder of its node")
+		return nil, usererr.Errorf(api.ExitUsage, "%s has no schedule yet, so it needs a place", i.Name).
+			Hint("add --to s3://BUCKET/PATH, or --to with a folder of its node")
 	case err != nil:
 		return nil, explainAddress(s.Place, err)
 	case i.Spec.Labels[nodelabel.Volumes] == "" && s.Project == nil:
@@ -134,7 +135,8 @@ func PlanSchedule(ctx context.Context, c *client.Client, i api.Instance, r Sched
 		if errors.Is(err, client.ErrOutdated) {
 			return nil, err
 		} else if err != nil {
-			return nil, usererr.Errorf(client.ExitCode(err), "%w; nothing was changed", err).Hint("correct the place, and run the command again; see {form backups set --help}")
+			return nil, usererr.Errorf(client.ExitCode(err), "%w; nothing was changed", err).
+				Hint("correct the place, and run the command again; see {form backups set --help}")
 		}
 		s.SameDisk = s.SameDisk || checked.SameDisk && checked.ByOperator && !r.IsInherited
 		if checked.SameDisk && !s.SameDisk && !r.IsInherited && !isSamePlace(old.Place, s.Place) {
@@ -248,7 +250,8 @@ func tryPlaceOn(ctx context.Context, c *client.Client, node stmt.Key, i api.Inst
 const otherDiskHint = "use s3://BUCKET/PATH, or have the node's operator set backup-dir to another disk or a NAS"
 
 func describeSameDisk(ctx context.Context, c *client.Client, node stmt.Key, i api.Instance, checked api.CheckedPlace) string {
-	return fmt.Sprintf("%s on node %s is on the same disk as %s, so backups there do not survive the loss of that disk", checked.Folder, c.NodeName(ctx, node), i.Name)
+	return fmt.Sprintf("%s on node %s is on the same disk as %s, so backups there do not survive the loss of that disk",
+		checked.Folder, c.NodeName(ctx, node), i.Name)
 }
 
 func describePlace(ctx context.Context, c *client.Client, node stmt.Key, i api.Instance, to place.Address, checked api.CheckedPlace) {
@@ -302,7 +305,8 @@ func AwaitSchedule(ctx context.Context, c *client.Client, i api.Instance, replic
 			return err
 		}
 		if status.Schedule != sum {
-			return usererr.Errorf(api.ExitTimeout, "the schedule is signed, but node %s does not follow it yet", c.NodeName(ctx, r.Node)).Hint("{form status %s}", i.Name)
+			return usererr.Errorf(api.ExitTimeout, "the schedule is signed, but node %s does not follow it yet", c.NodeName(ctx, r.Node)).
+				Hint("{form status %s}", i.Name)
 		}
 		if status.Waits != "" {
 			progress.Note(ctx, client.KindBackup, "the first backup of %s/%d waits, because %s", i.Name, r.Slot, status.Waits)

@@ -50,7 +50,8 @@ func RunNow(ctx context.Context, c *client.Client, i api.Instance, slot int, ful
 			return made, err
 		}
 		if status.Failure != "" || status.Requested == before.Requested || status.Requested == "" {
-			return made, usererr.Errorf(api.ExitFailed, "the backup of %s/%d did not succeed: %s", i.Name, r.Slot, cmp.Or(status.Failure, status.Waits, "its node has restarted, or no longer runs it")).
+			return made, usererr.Errorf(api.ExitFailed, "the backup of %s/%d did not succeed: %s",
+				i.Name, r.Slot, cmp.Or(status.Failure, status.Waits, "its node has restarted, or no longer runs it")).
 				Hint("{form events %s}", i.Name)
 		}
 		made = append(made, status)

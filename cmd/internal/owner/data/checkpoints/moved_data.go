@@ -41,7 +41,8 @@ func CheckStaying(ctx context.Context, c *client.Client, id string, replicas ...
 	}
 	for _, r := range replicas {
 		if hasLeft(ctx, c, i, r) {
-			return usererr.Errorf(api.ExitFailed, "%s/%d has left node %s; nothing was changed", i.Name, r.Slot, c.NodeName(ctx, r.Node)).Hint("run the same command again")
+			return usererr.Errorf(api.ExitFailed, "%s/%d has left node %s; nothing was changed", i.Name, r.Slot, c.NodeName(ctx, r.Node)).
+				Hint("run the same command again")
 		}
 		if err := RefuseDuringMove(i, r.Slot); err != nil {
 			return err
@@ -66,7 +67,8 @@ func CheckLatestDisks(ctx context.Context, c *client.Client, i api.Instance, cho
 		isLater := !slices.ContainsFunc(chosen, func(o client.NodeDisk) bool { return o.Slot == d.Slot && appinfo.CompareTimes(o.Since, d.Since) >= 0 })
 		counts := d.Name == chosen[0].Name || !sameName && appinfo.CompareTimes(d.Since, chosen[0].Since) > 0
 		if d.State == api.DiskAside && !d.IsUsable(i) && isLater && counts {
-			e := usererr.Errorf(api.ExitFailed, "the latest disk of %s/%d stayed on %s when the replica left that node; nothing was changed", i.Name, d.Slot, c.NodeName(ctx, d.Node))
+			e := usererr.Errorf(api.ExitFailed, "the latest disk of %s/%d stayed on %s when the replica left that node; nothing was changed",
+				i.Name, d.Slot, c.NodeName(ctx, d.Node))
 			e = hintDiskAnyway(hosting.HintMoveBack(ctx, c, e, i, d.Slot, d.Node, hosting.ThenRunAgain), i, chosen[0])
 			return cmp.Or(CheckSilentHolders(ctx, c, i, disks, d), error(e))
 		}
@@ -92,7 +94,8 @@ func CheckSilentHolders(ctx context.Context, c *client.Client, i api.Instance, d
 		if stayed, err := hasStayedSince(ctx, c, i, d); err != nil {
 			return err
 		} else if !stayed {
-			return hintDiskAnyway(usererr.Errorf(api.ExitUnreachable, "a later disk of %s/%d may be on a node that does not answer: %s; %w", i.Name, d.Slot, strings.Join(silent, ", "), client.ErrUnchanged).
+			return hintDiskAnyway(usererr.Errorf(api.ExitUnreachable, "a later disk of %s/%d may be on a node that does not answer: %s; %w",
+				i.Name, d.Slot, strings.Join(silent, ", "), client.ErrUnchanged).
 				Hint("start that node, and try again"), i, d)
 		}
 	}

@@ -124,7 +124,8 @@ func (o *dataOrder) bind(ctx context.Context, q checkpointReturn) error {
 			err = node.Checkpoint(ctx, o.inst.ID, request)
 		}
 		if err != nil && ctx.Err() == nil {
-			progress.Warn(ctx, client.KindCopies, "the standby on %s cannot finish this restore; if it takes over meanwhile, the replica waits for the data: %v", o.c.NodeName(ctx, standby.Node), err)
+			progress.Warn(ctx, client.KindCopies, "the standby on %s cannot finish this restore; if it takes over meanwhile, the replica waits for the data: %v",
+				o.c.NodeName(ctx, standby.Node), err)
 		}
 	}
 	return ctx.Err()
@@ -198,10 +199,12 @@ func (o *dataOrder) checkReturn(ctx context.Context, w *client.Waiting, i api.In
 	}
 	isCurrent := r.Generation >= spec.Generation
 	isCopying := q.replaced != "" && r.Node == q.replica.Node || !slices.Contains(i.Spec.Restoring, slot) // the node confirms once its standbys have the data
-	e := usererr.Errorf(api.ExitFailed, "%s/%d has not returned to checkpoint %s yet (%s); its node may still restore it when the replica starts again", i.Name, slot, q.checkpoint, o.c.StatusText(i))
+	e := usererr.Errorf(api.ExitFailed, "%s/%d has not returned to checkpoint %s yet (%s); its node may still restore it when the replica starts again",
+		i.Name, slot, q.checkpoint, o.c.StatusText(i))
 	switch {
 	case spec.Restores[slot].ID != o.id:
-		e = usererr.Errorf(api.ExitFailed, "another command has changed or restored %s/%d in the meantime, so it may not have the data of checkpoint %s", i.Name, slot, q.checkpoint)
+		e = usererr.Errorf(api.ExitFailed, "another command has changed or restored %s/%d in the meantime, so it may not have the data of checkpoint %s",
+			i.Name, slot, q.checkpoint)
 	case isCurrent && r.Ready && !isCopying && r.Node != q.replica.Node:
 		q.isMissed = true
 		e = usererr.Errorf(api.ExitFailed, "%s/%d has not returned to checkpoint %s; it has restarted with the data that it had", i.Name, slot, q.checkpoint).

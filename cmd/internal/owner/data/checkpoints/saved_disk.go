@@ -81,7 +81,9 @@ func WhyNoDisk(ctx context.Context, c *client.Client, i api.Instance, r api.Repl
 
 // Take saves a replica's volumes, and its disk if it can. It returns the checkpoint if that
 // has the disk, and otherwise why not.
-func Take(ctx context.Context, c *client.Client, i api.Instance, r api.Replica, name, why string, volumesOnly bool) (saved api.Disk, noDisk Omission, err error) {
+func Take(
+	ctx context.Context, c *client.Client, i api.Instance, r api.Replica, name, why string, volumesOnly bool,
+) (saved api.Disk, noDisk Omission, err error) {
 	if !volumesOnly {
 		if noDisk.Why, err = WhyNoDisk(ctx, c, i, r); err != nil {
 			return saved, Omission{}, err
@@ -137,7 +139,9 @@ func PlanDiskReturn(ctx context.Context, c *client.Client, i api.Instance, r api
 		if !saved.HasVolumes || scope == ScopeWithPack {
 			return d, usererr.Errorf(api.ExitFailed, "the disk in %s cannot be restored, because %s; nothing was changed", saved.What, why).Hint("%s", hint)
 		}
-		d.LeftOut = Omission{Why: fmt.Sprintf("only the volumes of %s are restored; the changed files outside them are left out, because %s", i.Name, why), Hint: hint}
+		d.LeftOut = Omission{
+			Why: fmt.Sprintf("only the volumes of %s are restored; the changed files outside them are left out, because %s", i.Name, why), Hint: hint,
+		}
 		return d, nil
 	}
 	switch {
@@ -146,7 +150,8 @@ func PlanDiskReturn(ctx context.Context, c *client.Client, i api.Instance, r api
 	case scope == ScopeVolumes:
 		return d, nil
 	case saved.Bytes == 0 && scope == ScopeWithPack:
-		return d, usererr.Errorf(api.ExitUsage, "%s has only volumes, and no disk", saved.What).Hint("omit --with-pack; to return to an earlier release: {form rollback %s}", i.Name)
+		return d, usererr.Errorf(api.ExitUsage, "%s has only volumes, and no disk", saved.What).
+			Hint("omit --with-pack; to return to an earlier release: {form rollback %s}", i.Name)
 	case saved.Bytes == 0:
 		d.LeftOut.Why = fmt.Sprintf("%s has only volumes, so the files of %s outside them are not restored", saved.What, i.Name)
 		return d, nil
@@ -183,7 +188,8 @@ func PlanDiskReturn(ctx context.Context, c *client.Client, i api.Instance, r api
 		case !standsIn && packs.HaveSameFiles(ctx, c, s, spec.Pack, saved.Pack):
 			d.To = to
 		case spec.Replicas > 1:
-			d, err = leaveOut("they were made on another pack, and the other replicas need the current one", advice.Textf("to get them, first run: {form scale %s 1}", i.Name))
+			d, err = leaveOut("they were made on another pack, and the other replicas need the current one",
+				advice.Textf("to get them, first run: {form scale %s 1}", i.Name))
 		case scope != ScopeWithPack && isOtherRelease():
 			d, err = leaveOut("they were made on another release", advice.Plain("to return to that release with its disk, run the command again with --with-pack"))
 		case spec.Phase == appspec.PhaseStopped:
@@ -225,7 +231,8 @@ func keepUpgrade(ctx context.Context, c *client.Client, s *store.Store, spec app
 	_, earlierErr := packs.Ensure(ctx, c, s, cid.MustParse(earlier))
 	id, err := packs.NewPacker(c, s).Sign(ctx, root)
 	if err != nil {
-		progress.Warn(ctx, client.KindDisk, "the restore also brings the earlier kernel back: %v\nhint: afterwards, run: {form upgrade %s}", cmp.Or(presentErr, earlierErr, err), spec.Name)
+		progress.Warn(ctx, client.KindDisk, "the restore also brings the earlier kernel back: %v\nhint: afterwards, run: {form upgrade %s}",
+			cmp.Or(presentErr, earlierErr, err), spec.Name)
 		return earlier
 	}
 	return id.String()

@@ -88,7 +88,8 @@ func (f Changes) Report(ctx context.Context) {
 		progress.Warn(ctx, client.KindCommit, "%s", w)
 	}
 	if len(f.Private) > 0 {
-		progress.Warn(ctx, client.KindCommit, "kept out of the pack, because they look like credentials: %s; the replicas get them at the same paths, as secrets", appinfo.ListPaths(f.Private))
+		progress.Warn(ctx, client.KindCommit, "kept out of the pack, because they look like credentials: %s; the replicas get them at the same paths, as secrets",
+			appinfo.ListPaths(f.Private))
 	}
 	progress.Note(ctx, client.KindCommit, "changed: %s, %s; deleted: %d", phrase.Count(f.Files, "file"), phrase.Bytes(uint64(f.Bytes)), f.Deleted)
 }
@@ -383,7 +384,8 @@ func refuseRevealing(c *client.Client, r Request) error {
 	if !spec.IsConfidential() || r.Reveal {
 		return nil
 	}
-	return usererr.Errorf(api.ExitNotAllowed, "%s is confidential, and a commit would put its changed files into a pack, which its hosts can read; nothing was committed", spec.Name).
+	return usererr.Errorf(api.ExitNotAllowed,
+		"%s is confidential, and a commit would put its changed files into a pack, which its hosts can read; nothing was committed", spec.Name).
 		Hint("to list those files: {form commit %s --dry-run}", spec.Name).Hint("if they may be read, add --reveal")
 }
 

@@ -106,7 +106,9 @@ func checkEditsAtHand(ctx context.Context, c *client.Client, before api.Instance
 		}
 		node := c.NodeName(ctx, was.Node)
 		if !client.HasDisk(disks.Disks, now, disk) {
-			e := usererr.Errorf(api.ExitFailed, "the committed pack does not run, and %s stays with it: the earlier disk of replica %d, with any edits, is on %s, which no longer runs the replica", i.Name, was.Slot, node)
+			e := usererr.Errorf(api.ExitFailed,
+				"the committed pack does not run, and %s stays with it: the earlier disk of replica %d, with any edits, is on %s, which no longer runs the replica",
+				i.Name, was.Slot, node)
 			return hosting.HintMoveBack(ctx, c, e, i, was.Slot, was.Node, "").Hint("then return to that disk: {form disk restore %s %s}", i.Name, disk)
 		}
 	}

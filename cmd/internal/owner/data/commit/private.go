@@ -50,7 +50,9 @@ func newCommitFilter(c *client.Client, r Request) (*commitFilter, error) {
 }
 
 func (f *commitFilter) changes(root *rootnode.Root) build.Changes {
-	c := build.Changes{IsGuestFile: guestwire.IsWrittenByAgent, Private: &f.private, OnGuestFile: func(name string, content []byte) { f.own[name] = string(content) }}
+	c := build.Changes{
+		IsGuestFile: guestwire.IsWrittenByAgent, Private: &f.private, OnGuestFile: func(name string, content []byte) { f.own[name] = string(content) },
+	}
 	for _, u := range root.Run.Users {
 		c.Logins = append(c.Logins, u.Name)
 	}
@@ -120,7 +122,8 @@ func (f *commitFilter) packPrivateFiles() (id string, err error) {
 	}
 	if limit := storerun.MaxPrivateParts * crdt.MaxSecretValue; zipped.Len() > limit || len(archive) > storerun.MaxPrivateBytes {
 		largest := slices.MaxFunc(f.private.Files, func(x, y build.PrivateFile) int { return cmp.Compare(len(x.Content), len(y.Content)) })
-		return "", fmt.Errorf("the files that look like credentials are %w (%d KiB after compression); the largest is %q", build.ErrPrivateTooLarge, limit>>10, "/"+largest.Header.Name)
+		return "", fmt.Errorf("the files that look like credentials are %w (%d KiB after compression); the largest is %q",
+			build.ErrPrivateTooLarge, limit>>10, "/"+largest.Header.Name)
 	}
 	// Every member sees the ID. A plain hash would let them test guesses of a password.
 	mac := hmac.New(sha256.New, f.key.Seed())

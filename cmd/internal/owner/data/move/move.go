@@ -108,7 +108,8 @@ func chooseSlot(c *client.Client, i api.Instance, h client.Ref, verb string) (in
 	if slot := max(h.Slot, 0); slot < slots {
 		return slot, nil
 	}
-	return 0, usererr.Errorf(api.ExitNotFound, "%s has no replica %d", i.Name, max(h.Slot, 0)).Hint("name one of its %s, counted from 0", phrase.Count(slots, "replica"))
+	return 0, usererr.Errorf(api.ExitNotFound, "%s has no replica %d", i.Name, max(h.Slot, 0)).
+		Hint("name one of its %s, counted from 0", phrase.Count(slots, "replica"))
 }
 
 // checkMove returns the replica's node and the node named, if the swarm can move the replica.
@@ -121,7 +122,8 @@ func checkMove(ctx context.Context, c *client.Client, i api.Instance, slot int, 
 		return r.Slot == slot && !spec.HasCopies() && guests.AskWritten(ctx, c, i, r) == codes.WrittenData
 	}
 	if why := world.MoveRefusal(&spec, slices.ContainsFunc(i.Replicas, hasData)); why != "" {
-		return from, to, usererr.Errorf(api.ExitFailed, "%s cannot move, because %s; nothing was changed", i.Name, why).Hint("first give it copies: {form update %s --replicate sync}", i.Name)
+		return from, to, usererr.Errorf(api.ExitFailed, "%s cannot move, because %s; nothing was changed", i.Name, why).
+			Hint("first give it copies: {form update %s --replicate sync}", i.Name)
 	}
 	r, err := c.VolumeReplica(ctx, i, slot)
 	copies, _ := i.ProtectionOf(slot)

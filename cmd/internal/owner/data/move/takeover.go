@@ -80,7 +80,8 @@ func PlanTakeover(ctx context.Context, c *client.Client, r TakeoverRequest) (*Ta
 		return t, nil
 	}
 	if p.Successor.IsZero() {
-		return nil, usererr.Errorf(api.ExitFailed, "no node can take %s over: it %s", name, p.Text).Hint("start one of those nodes, or load a backup with {form restore}")
+		return nil, usererr.Errorf(api.ExitFailed, "no node can take %s over: it %s", name, p.Text).
+			Hint("start one of those nodes, or load a backup with {form restore}")
 	}
 	t.order = appspec.Takeover{Node: p.Successor, Era: p.Era, After: p.Epoch, AcceptLoss: r.AcceptLoss}
 	var wasInStep bool
@@ -206,7 +207,8 @@ func awaitTakeover(ctx context.Context, c *client.Client, t *TakeoverPlan) error
 		case !known && slices.ContainsFunc(i.Replicas, func(r api.Replica) bool { return r.Slot == t.Slot && r.Node == t.To }):
 			return true, nil // the owner has turned copies off, so only the claim shows the new holder
 		case isHeld(p) && known:
-			return false, usererr.Errorf(api.ExitFailed, "%s did not take %s over, because %s holds it now", node, name, c.NodeName(ctx, p.Holder)).Hint("{form status %s}", i.Name)
+			return false, usererr.Errorf(api.ExitFailed, "%s did not take %s over, because %s holds it now", node, name, c.NodeName(ctx, p.Holder)).
+				Hint("{form status %s}", i.Name)
 		case known && (p.Holder == t.To && p.Epoch > t.order.After || p.Successor == t.To && !(p.NeedsOwner && w.Passed(w.Begun, orderLimit))):
 			return false, nil
 		}
@@ -217,7 +219,8 @@ func awaitTakeover(ctx context.Context, c *client.Client, t *TakeoverPlan) error
 		return false, e
 	})
 	if err != nil && errors.Is(ctx.Err(), context.DeadlineExceeded) {
-		return usererr.Errorf(api.ExitTimeout, "timed out before %s had taken %s over", node, name).Hint("check it, and run the command again: {form status %s}", t.instance.Name)
+		return usererr.Errorf(api.ExitTimeout, "timed out before %s had taken %s over", node, name).
+			Hint("check it, and run the command again: {form status %s}", t.instance.Name)
 	}
 	return err
 }
@@ -233,7 +236,8 @@ func withdrawTakeover(ctx context.Context, c *client.Client, p *TakeoverPlan, or
 		}
 	})
 	if err != nil {
-		return usererr.Errorf(client.ExitCode(err), "the order to take %s/%d over is not withdrawn, so %s may still carry it out: %w", p.instance.Name, p.Slot, c.NodeName(ctx, order.Node), err).
+		return usererr.Errorf(client.ExitCode(err), "the order to take %s/%d over is not withdrawn, so %s may still carry it out: %w",
+			p.instance.Name, p.Slot, c.NodeName(ctx, order.Node), err).
 			Hint("{form status %s}", p.instance.Name)
 	}
 	return nil

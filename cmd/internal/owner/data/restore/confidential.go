@@ -109,7 +109,8 @@ func verifyDeletedSource(ctx context.Context, c *client.Client, p *Plan, h clien
 	}
 	if record.ID == "" && h.Name != id {
 		if at := slices.IndexFunc(records, func(r grant.Record) bool { return r.Deleted && r.IsCalled(h.Name) }); at >= 0 {
-			return usererr.Errorf(api.ExitNotAllowed, "this machine knows %s as the confidential instance %s, but a node offers the volumes of %s; nothing was restored", h.Name, records[at].ID, id).
+			return usererr.Errorf(api.ExitNotAllowed, "this machine knows %s as the confidential instance %s, but a node offers the volumes of %s; nothing was restored",
+				h.Name, records[at].ID, id).
 				Hint("name the instance that you mean by its ID: {form restore --deleted ID --name %s}", h.Name)
 		}
 	}
@@ -119,14 +120,22 @@ func verifyDeletedSource(ctx context.Context, c *client.Client, p *Plan, h clien
 	slot, err := strconv.Atoi(strings.TrimPrefix(p.deleted.ID, id+"-"))
 	switch {
 	case err != nil || !v.Deleted(owner, id) || record.ID != "" && !record.IsCalled(h.Name):
-		return usererr.Errorf(api.ExitNotAllowed, "a node offers the volumes %.60q, which belong to no deleted instance %s of yours; nothing was restored", p.deleted.ID, h.Name).Hint("choose another node with --peer")
+		return usererr.Errorf(api.ExitNotAllowed, "a node offers the volumes %.60q, which belong to no deleted instance %s of yours; nothing was restored",
+			p.deleted.ID, h.Name).
+			Hint("choose another node with --peer")
 	case p.Instance.ID != "" || slices.Contains(record.Packs, p.Source.Pack):
 	case record.ID != "":
-		return usererr.Errorf(api.ExitNotAllowed, "a node reports that %s ran the pack %s, which is none of those that this machine has seen it run; the pack could read all its data, so nothing was restored", h.Name, p.Source.Pack).
-			Hint("run the command on the machine that shipped it").Hint("or, if you trust that pack, delete %s, and fetch it: {form pack pull %s}", c.Memory().File(owner, id), p.Source.Pack)
+		return usererr.Errorf(api.ExitNotAllowed,
+			"a node reports that %s ran the pack %s, which is none of those that this machine has seen it run; the pack could read all its data, so nothing was restored",
+			h.Name, p.Source.Pack).
+			Hint("run the command on the machine that shipped it").
+			Hint("or, if you trust that pack, delete %s, and fetch it: {form pack pull %s}", c.Memory().File(owner, id), p.Source.Pack)
 	case !isAtHand:
-		return usererr.Errorf(api.ExitNotAllowed, "a node reports that %s ran the pack %s, and this machine cannot verify that; the pack could read all its data, so nothing was restored", h.Name, p.Source.Pack).
-			Hint("run the command on the machine that shipped it").Hint("or, if you trust that pack, fetch it and run the command again: {form pack pull %s}", p.Source.Pack)
+		return usererr.Errorf(api.ExitNotAllowed,
+			"a node reports that %s ran the pack %s, and this machine cannot verify that; the pack could read all its data, so nothing was restored",
+			h.Name, p.Source.Pack).
+			Hint("run the command on the machine that shipped it").
+			Hint("or, if you trust that pack, fetch it and run the command again: {form pack pull %s}", p.Source.Pack)
 	}
 	p.from = &diskSource{id: id, name: h.Name, slot: slot, grant: cmp.Or(record.Grant, custody.NewGrant(time.Now().Unix(), false))}
 	return nil
@@ -191,15 +200,18 @@ func planConfidentialRestore(ctx context.Context, c *client.Client, p *Plan) (er
 	switch {
 	case !p.grant.Simulated || source.Simulated:
 	case !wasSimulated && (lives || record.ID != "" && !record.Deleted):
-		return usererr.Errorf(api.ExitNotAllowed, "%s would be UNPROTECTED, and its hosts would get the key to the disks of %s, which is protected; nothing was changed", p.Name, p.from.name).
+		return usererr.Errorf(api.ExitNotAllowed,
+			"%s would be UNPROTECTED, and its hosts would get the key to the disks of %s, which is protected; nothing was changed", p.Name, p.from.name).
 			Hint("copy the files that it needs with {form cp}")
 	case !p.target.Grant.AllowsSimulated():
-		return usererr.Errorf(api.ExitNotAllowed, "%s is UNPROTECTED, so its hosts could read the data of %s; nothing was changed", p.Name, p.from.name).Hint("to accept that, add --allow-simulated")
+		return usererr.Errorf(api.ExitNotAllowed, "%s is UNPROTECTED, so its hosts could read the data of %s; nothing was changed", p.Name, p.from.name).
+			Hint("to accept that, add --allow-simulated")
 	case !wasSimulated:
 		progress.Warn(ctx, client.KindConfidential, "the hosts of %s can read all data and backups of %s, which were protected until now", p.Name, p.from.name)
 	}
 	if wasSimulated && !p.grant.Simulated {
-		return usererr.Errorf(api.ExitNotAllowed, "%s was UNPROTECTED, so its hosts may have the key of these disks, and could read what %s writes to them; nothing was changed", p.from.name, p.Name).
+		return usererr.Errorf(api.ExitNotAllowed,
+			"%s was UNPROTECTED, so its hosts may have the key of these disks, and could read what %s writes to them; nothing was changed", p.from.name, p.Name).
 			Hint("restore into a new instance with --allow-simulated, and copy the files from there with {form cp}")
 	}
 	return nil
@@ -232,7 +244,8 @@ func useLatestAccess(ctx context.Context, c *client.Client, p *Plan, r grant.Rec
 		revived = append(revived, "the SSH key "+reader.Name)
 	}
 	if err == nil && len(revived) > 0 {
-		progress.Warn(ctx, client.KindConfidential, "%s gets from the backup, although you may have removed them since: %s\nhint: --on names other hosts, and {form update %[1]s --ssh-key none} removes the SSH keys", p.Name, strings.Join(revived, ", "))
+		progress.Warn(ctx, client.KindConfidential, "%s gets from the backup, although you may have removed them since: %s\n"+
+			"hint: --on names other hosts, and {form update %[1]s --ssh-key none} removes the SSH keys", p.Name, strings.Join(revived, ", "))
 	}
 	return err
 }

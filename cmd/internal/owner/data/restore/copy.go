@@ -60,7 +60,8 @@ func (p *Plan) checkCopyCanClose() error {
 	if !p.isCopyOfService() || p.grant == nil || p.target.Fence.Egress != nil {
 		return nil
 	}
-	return usererr.Errorf(api.ExitUsage, "%s would have the secrets of %s and reach the internet, because a confidential instance has no fence; nothing was changed", p.Name, p.Source.Name).
+	return usererr.Errorf(api.ExitUsage,
+		"%s would have the secrets of %s and reach the internet, because a confidential instance has no fence; nothing was changed", p.Name, p.Source.Name).
 		Hint("if it can do no harm there, as by sending mail, add --egress any")
 }
 
@@ -82,15 +83,19 @@ func (p *Plan) noteClosed(ctx context.Context, s appspec.Spec) {
 		return
 	}
 	if s.Private && len(reach.MarkedPorts(&s)) > 0 {
-		progress.Note(ctx, client.KindRestore, "%s is a copy, so it is private; {form forward} reaches its ports\nhint: to make them public: {form update %[1]s --private=false}", p.Name)
+		progress.Note(ctx, client.KindRestore,
+			"%s is a copy, so it is private; {form forward} reaches its ports\nhint: to make them public: {form update %[1]s --private=false}", p.Name)
 	}
 	switch project := p.Source.Env[appinfo.ProjectVariable]; {
 	case !p.isCopyOfService():
 	case s.Fence.Isolated || s.Fence.Egress == fence.None:
 		progress.Note(ctx, client.KindRestore, "%s has the secrets of %s, so a fence keeps it from the project %s and from the internet\n"+
-			"hint: to let it reach the internet: {form update %[1]s --egress any}\nhint: to let it reach the project, and change its data: {form update %[1]s --isolated=false}", p.Name, p.Source.Name, project)
+			"hint: to let it reach the internet: {form update %[1]s --egress any}\n"+
+			"hint: to let it reach the project, and change its data: {form update %[1]s --isolated=false}",
+			p.Name, p.Source.Name, project)
 	case len(reach.NetworksOf(&s)) == 0:
-		progress.Note(ctx, client.KindRestore, "%s does not reach the project %s\nhint: to let it, and so change the project's data: {form update %[1]s --network project}", p.Name, project)
+		progress.Note(ctx, client.KindRestore,
+			"%s does not reach the project %s\nhint: to let it, and so change the project's data: {form update %[1]s --network project}", p.Name, project)
 	}
 }
 

@@ -157,7 +157,8 @@ func hasLeftData(ctx context.Context, c *client.Client, h client.Ref, r crdt.Rec
 		return true, nil
 	}
 	if len(silent) > 0 && !acceptLoss && time.Since(r.Time) < keptFor {
-		return false, usererr.Errorf(api.ExitUnreachable, "files that %s has written may be on a node that does not answer: %s; nothing was changed", h.Name, strings.Join(silent[:min(len(silent), 10)], ", ")).
+		return false, usererr.Errorf(api.ExitUnreachable, "files that %s has written may be on a node that does not answer: %s; nothing was changed",
+			h.Name, strings.Join(silent[:min(len(silent), 10)], ", ")).
 			Hint("start that node, and try again").Hint("to start with only the files of its pack: {form restore --deleted %s --accept-loss}", cmp.Or(h.Text, h.Name))
 	}
 	for _, v := range keepBestCopies(left) {
@@ -259,7 +260,8 @@ func completeDeletedPlan(ctx context.Context, c *client.Client, p *Plan, h clien
 		return err
 	}
 	if p.Source.Replicas > 1 && replicas == 1 {
-		progress.Warn(ctx, client.KindRestore, "%s had %d replicas, and returns with one\nhint: to add empty ones: {form scale %[1]s %d --separate-data}", p.Name, p.Source.Replicas)
+		progress.Warn(ctx, client.KindRestore, "%s had %d replicas, and returns with one\nhint: to add empty ones: {form scale %[1]s %d --separate-data}",
+			p.Name, p.Source.Replicas)
 	}
 	p.Source.Replicas = replicas
 	if at < 0 {
@@ -331,9 +333,11 @@ func chooseHostsOfDeleted(ctx context.Context, c *client.Client, p *Plan) (hosts
 			return hosting.Choice{IsAny: true}, err
 		}
 		if len(p.further) > 0 && len(spec.Operators) == 1 {
-			return hosts, usererr.Errorf(api.ExitUsage, "the interrupted command had --on, and the other replicas of %s need those hosts", p.Name).Hint("%s", p.target.Command)
+			return hosts, usererr.Errorf(api.ExitUsage, "the interrupted command had --on, and the other replicas of %s need those hosts", p.Name).
+				Hint("%s", p.target.Command)
 		}
-		progress.Warn(ctx, client.KindHosts, "the interrupted command had --on, and this one has not, so %s stays on its present node\nhint: to name its hosts afterwards, use {form update %[1]s --on}", p.Name)
+		progress.Warn(ctx, client.KindHosts, "the interrupted command had --on, and this one has not, so %s stays on its present node\n"+
+			"hint: to name its hosts afterwards, use {form update %[1]s --on}", p.Name)
 		return hosting.Choice{Keys: spec.Operators}, nil
 	case saved.ID != "":
 		hosts = hosting.Choice{Keys: saved.Operators, IsAny: saved.AnyHost}

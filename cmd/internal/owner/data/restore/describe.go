@@ -20,7 +20,8 @@ func (p *Plan) Describe(ctx context.Context, c *client.Client) {
 	switch {
 	case p.deleted != nil:
 		for _, v := range p.listDeleted() {
-			progress.Note(ctx, client.KindRestore, "%s gets the data of replica %d that %s has kept since %s", p.Name, v.Slot, c.NodeName(ctx, v.node), phrase.Time(v.Since))
+			progress.Note(ctx, client.KindRestore, "%s gets the data of replica %d that %s has kept since %s",
+				p.Name, v.Slot, c.NodeName(ctx, v.node), phrase.Time(v.Since))
 		}
 	case p.Source.HasData():
 		p.describeSource(ctx)

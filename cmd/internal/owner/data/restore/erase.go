@@ -85,7 +85,8 @@ func PlanErase(ctx context.Context, c *client.Client, h client.Ref) (*ErasePlan,
 }
 
 func (p *ErasePlan) silentError() error {
-	return usererr.Errorf(api.ExitUnreachable, "data of %s may remain on a node that does not answer: %s", p.Name, strings.Join(p.silent[:min(len(p.silent), 10)], ", ")).
+	return usererr.Errorf(api.ExitUnreachable, "data of %s may remain on a node that does not answer: %s",
+		p.Name, strings.Join(p.silent[:min(len(p.silent), 10)], ", ")).
 		Hint("start that node, and run the command again")
 }
 
@@ -105,7 +106,8 @@ func Erase(ctx context.Context, c *client.Client, p *ErasePlan) (erased []NodeVo
 			erased = append(erased, v)
 		case v.Stopping && client.ExitCode(err) == api.ExitNotFound: // its VM has left nothing
 		default:
-			errs = append(errs, usererr.Errorf(client.ExitCode(err), "erase the data of %s/%d on %s: %w", v.Name, v.Slot, c.NodeName(ctx, v.Node), err).Hint("run the command again"))
+			errs = append(errs,
+				usererr.Errorf(client.ExitCode(err), "erase the data of %s/%d on %s: %w", v.Name, v.Slot, c.NodeName(ctx, v.Node), err).Hint("run the command again"))
 		}
 	}
 	if len(errs) == 0 && len(p.records) > 0 {

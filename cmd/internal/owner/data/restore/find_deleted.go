@@ -111,7 +111,8 @@ func findDeleted(ctx context.Context, c *client.Client, h client.Ref, records []
 	case err != nil:
 		return nil, err
 	case !wanted && len(silent) > 0:
-		e := usererr.Errorf(api.ExitUnreachable, "the data of %s may be on a node that does not answer: %s", h.Name, strings.Join(silent[:min(len(silent), 10)], ", ")).
+		e := usererr.Errorf(api.ExitUnreachable, "the data of %s may be on a node that does not answer: %s",
+			h.Name, strings.Join(silent[:min(len(silent), 10)], ", ")).
 			Hint("start that node, and try again")
 		for _, v := range named {
 			e.Hint("%s", v.offer())
@@ -131,7 +132,8 @@ func findDeleted(ctx context.Context, c *client.Client, h client.Ref, records []
 		return nil, err
 	}
 	if v.Since != nil {
-		progress.Note(ctx, client.KindRestore, "using the data of %s, deleted at %s; for another instance of this name, pass its ID and --name", v.ID, v.Since.Format(time.RFC3339))
+		progress.Note(ctx, client.KindRestore, "using the data of %s, deleted at %s; for another instance of this name, pass its ID and --name",
+			v.ID, v.Since.Format(time.RFC3339))
 	}
 	return named, nil
 }
@@ -250,7 +252,9 @@ func surveyDeleted(ctx context.Context, c *client.Client) (all []deletedVolumes,
 	return surveyVolumes(ctx, c, (*api.Client).LeftVolumes)
 }
 
-func surveyVolumes(ctx context.Context, c *client.Client, list func(*api.Client, context.Context) ([]api.LeftVolumes, error)) (all []deletedVolumes, silent []string, err error) {
+func surveyVolumes(
+	ctx context.Context, c *client.Client, list func(*api.Client, context.Context) ([]api.LeftVolumes, error),
+) (all []deletedVolumes, silent []string, err error) {
 	nodes, err := c.API().Nodes(ctx)
 	if err != nil {
 		return nil, nil, err
@@ -285,7 +289,8 @@ func surveyVolumes(ctx context.Context, c *client.Client, list func(*api.Client,
 		}
 	}
 	if len(silent) > 0 && len(silent) == len(nodes) {
-		return nil, nil, usererr.Errorf(api.ExitUnreachable, "no node lists the data of deleted instances: %s", silent[0]).Hint("check the nodes with {form node ls}, and try again")
+		return nil, nil, usererr.Errorf(api.ExitUnreachable, "no node lists the data of deleted instances: %s", silent[0]).
+			Hint("check the nodes with {form node ls}, and try again")
 	}
 	slices.SortFunc(all, func(x, y deletedVolumes) int { return -appinfo.CompareTimes(x.Since, y.Since) })
 	return all, silent, nil
@@ -335,7 +340,8 @@ func findUnused(ctx context.Context, c *client.Client, h client.Ref, s appspec.S
 		}
 	}
 	if found.ID != "" {
-		progress.Note(ctx, client.KindRestore, "using the volumes that %s/%d has left on %s; %[1]s itself does not change", s.Name, found.Slot, c.NodeName(ctx, found.node))
+		progress.Note(ctx, client.KindRestore, "using the volumes that %s/%d has left on %s; %[1]s itself does not change",
+			s.Name, found.Slot, c.NodeName(ctx, found.node))
 	}
 	return found, nil
 }

@@ -117,7 +117,8 @@ func (j *restoreJob) hostReplica(ctx context.Context, i api.Instance) (api.Repli
 	}
 	if r.Node != j.host.Node || r.Live != "dead" && !appinfo.HoldsSlot(r) {
 		j.lostHost = true
-		return r, usererr.Errorf(api.ExitFailed, "%s/%d has left node %s, which got its data, so it may not be restored", i.Name, j.plan.Slot, j.NodeName(ctx, j.host.Node)).
+		return r, usererr.Errorf(api.ExitFailed, "%s/%d has left node %s, which got its data, so it may not be restored",
+			i.Name, j.plan.Slot, j.NodeName(ctx, j.host.Node)).
 			Hint("to see why: {form events %s}", i.Name).Hint("then run the same command again")
 	}
 	j.lostHost = r.Live == "dead" && i.HasCopies()
@@ -150,7 +151,9 @@ func (j *restoreJob) withdraw(ctx context.Context, cause error) error {
 	}
 	progress.Note(ctx, client.KindRestore, "the restore of %s/%d is withdrawn, so its node does not carry it out later", j.inst.Name, j.plan.Slot)
 	if j.disk.Change != nil && j.disk.To.Leaves != "" {
-		progress.Warn(ctx, client.KindDisk, "%s has changed to the backup's pack\nhint: unless you repeat the restore, return to its own: {form update %[1]s %s --keep-disk}", j.inst.Name, j.disk.To.Leaves)
+		progress.Warn(ctx, client.KindDisk,
+			"%s has changed to the backup's pack\nhint: unless you repeat the restore, return to its own: {form update %[1]s %s --keep-disk}",
+			j.inst.Name, j.disk.To.Leaves)
 	}
 	return cause
 }

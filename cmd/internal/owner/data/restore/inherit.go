@@ -145,7 +145,8 @@ func (p *Plan) updateHosts(ctx context.Context, c *client.Client, r relatives) e
 		}
 		p.laterHosts = (hosting.Choice{Keys: both})
 		if len(both) == 0 {
-			return usererr.Errorf(api.ExitUsage, "this data was only for the hosts %s, but the later hosts of %s are %s; nothing was changed", c.NodeNames(ctx, has), from, c.NodeNames(ctx, from.Spec.Operators)).
+			return usererr.Errorf(api.ExitUsage, "this data was only for the hosts %s, but the later hosts of %s are %s; nothing was changed",
+				c.NodeNames(ctx, has), from, c.NodeNames(ctx, from.Spec.Operators)).
 				Hint("choose the hosts, for example: --on %s", joinHosts(from.Spec.Operators))
 		}
 	}
@@ -173,12 +174,15 @@ func (p *Plan) updatePassword(ctx context.Context, h *ship.Inheritance, r relati
 	case err != nil:
 		return err
 	case p.from != nil:
-		return usererr.Errorf(api.ExitUsage, "the site of %s has a password, but a confidential instance cannot have one; nothing was changed", all[at]).Hint("choose another name, as with --name %s-new", p.Name)
+		return usererr.Errorf(api.ExitUsage, "the site of %s has a password, but a confidential instance cannot have one; nothing was changed", all[at]).
+			Hint("choose another name, as with --name %s-new", p.Name)
 	case password.Name == "":
-		return usererr.Errorf(api.ExitUsage, "the site of %s has a password, which the swarm no longer has; nothing was changed", all[at]).Hint("add --site-password with a file that has a password")
+		return usererr.Errorf(api.ExitUsage, "the site of %s has a password, which the swarm no longer has; nothing was changed", all[at]).
+			Hint("add --site-password with a file that has a password")
 	case saved < 0 || !slices.Equal(password.Value, p.Source.Secrets[saved].Value):
 		p.Source.Secrets = backup.WithPassword(slices.Clone(p.Source.Secrets), password.Value)
-		progress.Note(ctx, ship.KindInherited, "%s gets the site's password of %s\nhint: to open the site to everybody: {form site password rm %[1]s}", p.Name, all[at])
+		progress.Note(ctx, ship.KindInherited, "%s gets the site's password of %s\nhint: to open the site to everybody: {form site password rm %[1]s}",
+			p.Name, all[at])
 	}
 	return nil
 }

@@ -218,7 +218,8 @@ func (j *restoreJob) warnOtherReplicas(ctx context.Context) {
 			"hint: restore a backup into each: {form restore FILE --name %[1]s/%[2]d}\nhint: or start them empty: {form start %[1]s}", i.Name, j.waiting[0])
 	}
 	if j.plan.Instance.ID == "" && j.plan.deleted == nil && len(j.waiting) < others {
-		progress.Warn(ctx, client.KindRestore, "only %s/%d has the data; %s started with empty volumes", i.Name, j.plan.Slot, phrase.Count(others-len(j.waiting), "other replica"))
+		progress.Warn(ctx, client.KindRestore, "only %s/%d has the data; %s started with empty volumes",
+			i.Name, j.plan.Slot, phrase.Count(others-len(j.waiting), "other replica"))
 	}
 }
 

@@ -86,7 +86,8 @@ func (j *restoreJob) replaceLostHost(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	progress.Note(ctx, client.KindRestore, "no node that answers has the data of %s/%d, so another node gets the backup; a node that returns keeps its own data aside", j.inst.Name, slot)
+	progress.Note(ctx, client.KindRestore,
+		"no node that answers has the data of %s/%d, so another node gets the backup; a node that returns keeps its own data aside", j.inst.Name, slot)
 	if changesHosts {
 		quiet := progress.WithObserver(ctx, func(progress.Event) {}) // it would warn of an empty start
 		if err := ship.Update(quiet, j.Client, j.inst, ship.Settings{On: j.plan.target.On, LeaveNow: true, KeepSSHKeys: true}); err != nil {

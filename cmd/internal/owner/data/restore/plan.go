@@ -130,7 +130,8 @@ func explainBackupError(label string, err error) error {
 	case err == nil:
 		return nil
 	case errors.Is(err, backup.ErrWrongOwner):
-		return usererr.Errorf(api.ExitNotAllowed, "%s: %w", label, err).Hint("use the key that made the backup: restore it with {form key import}, or set FORM_CONFIG to its kit")
+		return usererr.Errorf(api.ExitNotAllowed, "%s: %w", label, err).
+			Hint("use the key that made the backup: restore it with {form key import}, or set FORM_CONFIG to its kit")
 	}
 	return usererr.Errorf(api.ExitUsage, "%s: %w; nothing was changed", label, err).Hint("the file may be truncated; check its size, or use another backup")
 }
@@ -336,7 +337,8 @@ func planNewInstance(ctx context.Context, c *client.Client, p *Plan) (err error)
 		others := slices.DeleteFunc(slices.Clone(to.Secrets), isSitePassword)
 		if len(to.Env.Set)+len(to.Env.Drop)+len(to.Labels.Set)+len(to.Labels.Drop)+len(others) > 0 || to.Region != nil || to.Replicate.Mode != "" ||
 			to.Fence != (fence.Change{}) || to.Reach.Private != nil || to.Reach.Networks != nil {
-			progress.Warn(ctx, client.KindSettings, "%s exists, so it keeps its own settings and secrets\nhint: to change them: {form update %[1]s}, {form secret set %[1]s}", p.Name)
+			progress.Warn(ctx, client.KindSettings,
+				"%s exists, so it keeps its own settings and secrets\nhint: to change them: {form update %[1]s}, {form secret set %[1]s}", p.Name)
 		}
 		return nil
 	}
@@ -455,7 +457,8 @@ func checkVolumesMatch(ctx context.Context, c *client.Client, s *store.Store, i 
 	have, from := ship.PathsOf(own.Run.Volumes), ship.PathsOf(source.Run.Volumes)
 	switch left := appinfo.MissingFrom(from, have); {
 	case len(left) == len(from):
-		return usererr.Errorf(api.ExitUsage, "the backup has volumes for %s, but %s has volumes for %s; there is nothing to restore", strings.Join(from, ", "), i.Name, cmp.Or(strings.Join(have, ", "), "nothing")).
+		return usererr.Errorf(api.ExitUsage, "the backup has volumes for %s, but %s has volumes for %s; there is nothing to restore",
+			strings.Join(from, ", "), i.Name, cmp.Or(strings.Join(have, ", "), "nothing")).
 			Hint("to restore the backup as a separate instance, add --name with a new name")
 	case len(left) > 0:
 		progress.Warn(ctx, client.KindRestore, "%s has no volume for %s, which is in the backup", i.Name, strings.Join(left, ", "))

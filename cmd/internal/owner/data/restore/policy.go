@@ -80,7 +80,8 @@ func planProtection(ctx context.Context, c *client.Client, p *Plan) error {
 		return secrets.ConfidentialPasswordError(p.Name)
 	}
 	if _, err := sitepass.Parse(p.password.Value); err != nil {
-		return usererr.Errorf(api.ExitUsage, "the password for the site of %s cannot be read: %w; nothing was restored", p.Name, err).Hint("first set one: {form site password set %s}", spec.Name)
+		return usererr.Errorf(api.ExitUsage, "the password for the site of %s cannot be read: %w; nothing was restored", p.Name, err).
+			Hint("first set one: {form site password set %s}", spec.Name)
 	}
 	return hosting.RequireHostsAboveFloor(ctx, c, p.Instance)
 }
@@ -94,7 +95,8 @@ func requireSavedHosts(ctx context.Context, c *client.Client, p *Plan, target ap
 		len(has) > 0 && !slices.ContainsFunc(has, func(k stmt.Key) bool { return !slices.Contains(saved, k) }) {
 		return nil
 	}
-	return usererr.Errorf(api.ExitUsage, "the backup's data was only for the hosts %s, and other nodes may run %s; nothing was restored", c.NodeNames(ctx, saved), p.Name).
+	return usererr.Errorf(api.ExitUsage, "the backup's data was only for the hosts %s, and other nodes may run %s; nothing was restored",
+		c.NodeNames(ctx, saved), p.Name).
 		Hint("if those hosts still exist, first run: {form update %s --on %s}", target.Name, joinHosts(saved)).
 		Hint("to accept the present hosts of %s, add --on %s", p.Name, cmp.Or(joinHosts(target.Operators), client.AnyHost))
 }

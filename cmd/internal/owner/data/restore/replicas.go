@@ -76,7 +76,8 @@ func (p *Plan) findFurther(ctx context.Context, c *client.Client, h client.Ref, 
 		return err
 	}
 	if len(missing) > 0 && len(silent) > 0 && !p.target.AcceptLoss {
-		return usererr.Errorf(api.ExitUnreachable, "the data of %s/%d may be on a node that does not answer: %s", h.Name, missing[0], strings.Join(silent[:min(len(silent), 10)], ", ")).
+		return usererr.Errorf(api.ExitUnreachable, "the data of %s/%d may be on a node that does not answer: %s",
+			h.Name, missing[0], strings.Join(silent[:min(len(silent), 10)], ", ")).
 			Hint("start that node, and try again").Hint("to restore the other replicas: {form restore --deleted %s --accept-loss}", cmp.Or(h.Text, h.Name))
 	}
 	for n, v := range p.further {

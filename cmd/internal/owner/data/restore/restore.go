@@ -308,8 +308,9 @@ func (j *restoreJob) awaitData(ctx context.Context) error {
 		case w.HasFailed(i) && w.Passed(w.Begun, client.RestartGrace): // the app may have been failing before
 			return false, usererr.Errorf(api.ExitFailed, "%s; its node keeps trying to restore it", j.StatusText(i)).Hint("to see why: {form events %s}", i.Name)
 		case w.Passed(lastBusy, checkpoints.ConfirmGrace):
-			return false, j.withdraw(ctx, usererr.Errorf(api.ExitFailed, "the node of %s/%d no longer has the upload, and runs on with its earlier data", i.Name, r.Slot).
-				Hint("run the same command again"))
+			return false, j.withdraw(ctx,
+				usererr.Errorf(api.ExitFailed, "the node of %s/%d no longer has the upload, and runs on with its earlier data", i.Name, r.Slot).
+					Hint("run the same command again"))
 		case checked == i.Generation:
 			return false, nil
 		}
@@ -349,7 +350,8 @@ func (j *restoreJob) awaitApp(ctx context.Context) error {
 			j.held = nil // another command may have ended the hold
 			return true, nil
 		case w.HasFailed(i) && (!isOtherLost || w.Passed(w.Begun, client.RestartGrace)): // a lost replica fails each change until this one has it
-			return false, usererr.Errorf(api.ExitFailed, "the data of %s is restored, but it is not ready: %w", i.Name, await.ReleaseFailure(cmp.Or(guests.WithReasons(ctx, j.Client, i).Reason, r.Reason))).
+			return false, usererr.Errorf(api.ExitFailed, "the data of %s is restored, but it is not ready: %w",
+				i.Name, await.ReleaseFailure(cmp.Or(guests.WithReasons(ctx, j.Client, i).Reason, r.Reason))).
 				Hint("%s", status.NotReadyHint(j.Client, i)).Hint("to see why: {form explain %s}", i.Name)
 		}
 		return false, nil

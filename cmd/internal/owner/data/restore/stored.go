@@ -54,14 +54,16 @@ func requireRecordedHosts(ctx context.Context, c *client.Client, p *Plan, hosts 
 	if len(had) == 0 || slices.Equal(had, hosts.Keys) {
 		return nil
 	}
-	return usererr.Errorf(api.ExitUsage, "the connected node reports that %s had the hosts %s, and this machine cannot verify that; nothing was restored", p.Name, c.NodeNames(ctx, had)).
+	return usererr.Errorf(api.ExitUsage, "the connected node reports that %s had the hosts %s, and this machine cannot verify that; nothing was restored",
+		p.Name, c.NodeNames(ctx, had)).
 		Hint("if they are right, run the command with --on %s", joinHosts(had)).
 		Hint("or run it on the machine that deleted the instance, which remembers them")
 }
 
 // planWithoutRecord completes the plan for a deleted instance of which only the volumes are left.
 func planWithoutRecord(ctx context.Context, c *client.Client, p *Plan) error {
-	progress.Warn(ctx, client.KindSettings, "the swarm has no record of %s; its variables, secrets, added jobs, domains, mode of copies and schedule of backups do not return", p.Name)
+	progress.Warn(ctx, client.KindSettings,
+		"the swarm has no record of %s; its variables, secrets, added jobs, domains, mode of copies and schedule of backups do not return", p.Name)
 	err := c.API().History(ctx, api.HistoryOptions{Instance: p.deleted.instanceID()}, func(e history.PastEvent) error {
 		if e.Fence.IsValid() { // it only narrows, so the node's word is enough
 			p.laterFence = p.laterFence.Narrow(e.Fence)

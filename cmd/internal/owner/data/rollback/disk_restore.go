@@ -172,7 +172,8 @@ func describeDiskRestore(ctx context.Context, c *client.Client, i api.Instance, 
 		}
 	}
 	if serves := appinfo.ServingPack(i); pack != serves {
-		progress.Note(ctx, client.KindDisk, "%s returns to the pack that disk %s ran with; to run the current pack on this disk later: {form update %s %s --keep-disk}", i.Name, disk, i.Name, serves)
+		progress.Note(ctx, client.KindDisk,
+			"%s returns to the pack that disk %s ran with; to run the current pack on this disk later: {form update %s %s --keep-disk}", i.Name, disk, i.Name, serves)
 	}
 	if now := slices.IndexFunc(disks.Disks, func(d client.NodeDisk) bool { return d.State == api.DiskInUse && d.HasData && d.Name != disk }); now >= 0 {
 		progress.Note(ctx, client.KindDisk, "the current disk is set aside; to go back to it: {form disk restore %s %s}", i.Name, disks.Disks[now].Name)
@@ -248,7 +249,9 @@ func packOfDisk(i api.Instance, back []client.NodeDisk) (string, error) {
 
 // findPack reads the root of a pack that is being restored. If the nodes with the disks lack the
 // pack and the local store has it, findPack sends it and reports handed.
-func findPack(ctx context.Context, c *client.Client, s *store.Store, i api.Instance, back []client.NodeDisk, pack string) (root *rootnode.Root, handed bool, err error) {
+func findPack(
+	ctx context.Context, c *client.Client, s *store.Store, i api.Instance, back []client.NodeDisk, pack string,
+) (root *rootnode.Root, handed bool, err error) {
 	id, err := cid.Decode(pack)
 	if err != nil {
 		return nil, false, fmt.Errorf("the pack of disk %s: %w", back[0].Name, err)
@@ -299,7 +302,8 @@ func listLeftVolumes(ctx context.Context, c *client.Client, s *store.Store, i ap
 }
 
 func warnLeftVolumes(ctx context.Context, name string, left []string) {
-	progress.Warn(ctx, client.KindSettings, "that release has no VOLUME %s; the data stays on its node, but %s cannot see it until a release has that volume again", strings.Join(left, ", "), name)
+	progress.Warn(ctx, client.KindSettings,
+		"that release has no VOLUME %s; the data stays on its node, but %s cannot see it until a release has that volume again", strings.Join(left, ", "), name)
 }
 
 // pickDisks returns the set-aside disks with the given name, or with the latest one's name if name

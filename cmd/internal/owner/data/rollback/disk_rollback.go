@@ -103,7 +103,8 @@ func planRollback(ctx context.Context, c *client.Client, r PackRequest) (p rollb
 	}
 	switch p.step = steps[back-1]; {
 	case r.Pack != "" && r.Pack != p.step.Pack:
-		return p, usererr.Errorf(api.ExitFailed, "%s was not rolled back: %w", i.Name, edit.ErrStalePlan).Hint("to see its releases again: {form pack history %s}", i.Name)
+		return p, usererr.Errorf(api.ExitFailed, "%s was not rolled back: %w", i.Name, edit.ErrStalePlan).
+			Hint("to see its releases again: {form pack history %s}", i.Name)
 	case p.step.IsFallback:
 		p.checkpoints = checkpointsBefore(p.disks.Disks, p.spec)
 		if err = checkFallbackDisks(ctx, c, i, p.spec, p.disks); err == nil {
@@ -208,14 +209,17 @@ func signRollback(ctx context.Context, c *client.Client, i api.Instance, p rollb
 	}
 	to := p.step.disk
 	if p.hasSecrets {
-		progress.Note(ctx, client.KindSecrets, "%s keeps its present secrets, which may be newer than that release\nhint: to change one: {form secret set %[1]s KEY}", i.Name)
+		progress.Note(ctx, client.KindSecrets, "%s keeps its present secrets, which may be newer than that release\nhint: to change one: {form secret set %[1]s KEY}",
+			i.Name)
 	}
 	if p.step.Disks == DisksReturn {
-		progress.Note(ctx, client.KindDisk, "going back to pack %s, which ran until %s; rollback skips releases that changed only settings", phrase.ShortCID(to.Pack), phrase.Time(to.Since))
+		progress.Note(ctx, client.KindDisk, "going back to pack %s, which ran until %s; rollback skips releases that changed only settings",
+			phrase.ShortCID(to.Pack), phrase.Time(to.Since))
 		return restoreDisk(ctx, c, DiskRestoreRequest{Instance: i, Disk: to.Name, order: order, isRollback: true}, p.disks)
 	}
 	if p.step.Disks == DisksEmpty && to.Name != "" { // this disk contains the changes to undo
-		progress.Note(ctx, client.KindDisk, "the replicas get empty disks, without the manual changes; the disks with those changes are kept for a week: {form disk restore %s %s}", i.Name, to.Name)
+		progress.Note(ctx, client.KindDisk,
+			"the replicas get empty disks, without the manual changes; the disks with those changes are kept for a week: {form disk restore %s %s}", i.Name, to.Name)
 	}
 	if p.step.Disks == DisksStay && p.step.undoesCommit {
 		noteKeptEdits(ctx, i.Name)
@@ -230,7 +234,8 @@ func checkFallbackDisks(ctx context.Context, c *client.Client, i api.Instance, s
 	disk := appspec.Incarnation(&previous, previous.Pack)
 	for _, r := range i.Replicas {
 		if i.HasCopies() && !r.OnTrial && disk != appspec.Incarnation(&spec, spec.Pack) && !client.HasDisk(disks.Disks, r, disk) {
-			return usererr.Errorf(api.ExitFailed, "%s/%d is on %s, which lacks the disk of the previous release; nothing was changed", i.Name, r.Slot, c.NodeName(ctx, r.Node)).
+			return usererr.Errorf(api.ExitFailed, "%s/%d is on %s, which lacks the disk of the previous release; nothing was changed",
+				i.Name, r.Slot, c.NodeName(ctx, r.Node)).
 				Hint("find the node with disk %s, and move the replica there: {form disk ls %s}", disk, i.Name).
 				Hint("or return to the pack with empty disks: {form update %s %s --new-disk}", i.Name, previous.Pack)
 		}

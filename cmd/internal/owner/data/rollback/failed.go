@@ -62,7 +62,8 @@ func refuseUnnamedData(st *edit.State) error {
 	if !ok || !f.hasEarlierData() {
 		return nil
 	}
-	return usererr.Errorf(api.ExitFailed, "the rollback of %s from release %d to release %d has failed, so --volumes needs --release; nothing was changed", f.instance.Name, f.from.Number, f.to.Number).
+	return usererr.Errorf(api.ExitFailed, "the rollback of %s from release %d to release %d has failed, so --volumes needs --release; nothing was changed",
+		f.instance.Name, f.from.Number, f.to.Number).
 		Hint("%s", f.returnWithData(f.to)).Hint("%s", f.returnWithData(f.from))
 }
 
@@ -87,7 +88,8 @@ func explainFailure(ctx context.Context, c *client.Client, id string, hadVolumes
 	}
 	i, isConflict := f.instance, appinfo.IsUndoneForConflict(f.instance)
 	if isConflict {
-		e.Hints = []advice.Text{advice.Textf("to go back all the same, and leave the app's files as they are: {form rollback %s --release %d --keep-disk}", i.Name, f.to.Number)}
+		e.Hints = []advice.Text{advice.Textf("to go back all the same, and leave the app's files as they are: {form rollback %s --release %d --keep-disk}",
+			i.Name, f.to.Number)}
 	} else if st.Serving.Undone {
 		e.Hints = []advice.Text{c.LogHint(i)}
 	}

@@ -95,7 +95,9 @@ func ToRelease(ctx context.Context, c *client.Client, r ReleaseRequest) (signed 
 			return err
 		}
 		if r.Volumes {
-			err = checkpoints.ReturnWithData(ctx, c, i, p.checkpoints, api.DiskTarget{Name: p.diskName, Pack: p.Pack}, func(order func(*appspec.Spec)) error { return sign(p.edit.WithOrder(order)) })
+			err = checkpoints.ReturnWithData(ctx, c, i, p.checkpoints, api.DiskTarget{Name: p.diskName, Pack: p.Pack}, func(order func(*appspec.Spec)) error {
+				return sign(p.edit.WithOrder(order))
+			})
 		} else {
 			err = sign(p.edit)
 		}
@@ -121,7 +123,8 @@ func (p *ReleasePlan) report(ctx context.Context, name string) {
 		progress.Note(ctx, edit.KindDifferences, "%s returns to release %d: %s", name, p.Release, cmp.Or(release.Summarize(p.Changes), otherwise))
 	}
 	if len(p.KeptSecrets) > 0 {
-		progress.Note(ctx, client.KindSecrets, "these secrets were set or removed outside a release since then, and stay as they are: %s", strings.Join(p.KeptSecrets, ", "))
+		progress.Note(ctx, client.KindSecrets, "these secrets were set or removed outside a release since then, and stay as they are: %s",
+			strings.Join(p.KeptSecrets, ", "))
 	}
 	if len(p.LeftVolumes) > 0 {
 		warnLeftVolumes(ctx, name, p.LeftVolumes)
@@ -134,7 +137,8 @@ func (p *ReleasePlan) report(ctx context.Context, name string) {
 			noteKeptEdits(ctx, name)
 		}
 	case DisksEmpty:
-		progress.Note(ctx, client.KindDisk, "outside its volumes, %s starts with only the pack's files; its present disk is set aside for seven days: {form disk ls %[1]s}", name)
+		progress.Note(ctx, client.KindDisk,
+			"outside its volumes, %s starts with only the pack's files; its present disk is set aside for seven days: {form disk ls %[1]s}", name)
 	}
 }
 
@@ -172,7 +176,8 @@ func PlanToRelease(ctx context.Context, c *client.Client, r ReleaseRequest) (*Re
 	case r.Release == 0:
 		return nil, usererr.Errorf(api.ExitNotFound, "%s has no earlier release that has served", i.Name).Hint("to list its releases: {form releases %s}", i.Name)
 	default:
-		return nil, usererr.Errorf(api.ExitNotFound, "%s has no release %d; the swarm keeps the last %d", i.Name, r.Release, crdt.MaxRecords).Hint("to list them: {form releases %s}", i.Name)
+		return nil, usererr.Errorf(api.ExitNotFound, "%s has no release %d; the swarm keeps the last %d", i.Name, r.Release, crdt.MaxRecords).
+			Hint("to list them: {form releases %s}", i.Name)
 	}
 	disks, err := c.SurveyDisks(ctx, st.Instance, false, client.SurveyTimeout)
 	if err != nil {
@@ -266,7 +271,8 @@ func planReturnToRecord(ctx context.Context, c *client.Client, s *store.Store, p
 		next.PackProofs = joinProofs(record.Spec.PackProofs, next.PackProofs)
 	}
 	if len(secrets) > 0 && slices.ContainsFunc(st.History[at+1:], func(r crdt.Record) bool { return r.Verb == "" }) {
-		progress.Warn(ctx, client.KindSecrets, "a release of %s after release %d has no record; any secrets that it replaced keep their present values", i.Name, p.Release)
+		progress.Warn(ctx, client.KindSecrets, "a release of %s after release %d has no record; any secrets that it replaced keep their present values",
+			i.Name, p.Release)
 	}
 	next.Fallback = appspec.Fallback{}
 	p.LeftVolumes = listLeftVolumes(ctx, c, s, i, root)
@@ -339,13 +345,17 @@ func findReleasePack(ctx context.Context, c *client.Client, s *store.Store, p *R
 	if root := c.FindRoot(ctx, s, p.Pack); root != nil {
 		return root, nil
 	}
-	return nil, cmp.Or(ctx.Err(), error(usererr.Errorf(api.ExitNotFound, "release %d of %s has the pack %s, which neither this machine nor a reachable node has; nothing was changed", r.Number, st.Spec.Name, p.Pack).
-		Hint("run the command on the machine that built the pack, or when its nodes answer: {form node ls}")))
+	return nil, cmp.Or(ctx.Err(),
+		error(usererr.Errorf(api.ExitNotFound, "release %d of %s has the pack %s, which neither this machine nor a reachable node has; nothing was changed",
+			r.Number, st.Spec.Name, p.Pack).
+			Hint("run the command on the machine that built the pack, or when its nodes answer: {form node ls}")))
 }
 
 // chooseReturnDisk gives next the disk of its release if the replicas' nodes still have that disk. Otherwise it
 // chooses as a ship does.
-func chooseReturnDisk(ctx context.Context, c *client.Client, s *store.Store, p *ReleasePlan, st *edit.State, next *appspec.Spec, root *rootnode.Root, disks client.DiskSurvey) error {
+func chooseReturnDisk(
+	ctx context.Context, c *client.Client, s *store.Store, p *ReleasePlan, st *edit.State, next *appspec.Spec, root *rootnode.Root, disks client.DiskSurvey,
+) error {
 	i, present, name := st.Instance, st.Serving.OrLatest(st.Spec), release.DiskOf(*next)
 	files, err := packs.Compare(ctx, c, s, present.Pack, cid.MustParse(p.Pack), root)
 	if err != nil {
@@ -404,7 +414,8 @@ func refuseDiskElsewhere(ctx context.Context, c *client.Client, i api.Instance, 
 		err = c.RequireHostsAnswered(ctx, i, disks, fmt.Sprintf("the disk of release %d of %s", number, i.Name))
 	} else {
 		d := disks.Disks[at]
-		e := usererr.Errorf(api.ExitFailed, "the disk of release %d is on %s, but %s runs on another node now; nothing was changed", number, c.NodeName(ctx, d.Node), i.Name)
+		e := usererr.Errorf(api.ExitFailed, "the disk of release %d is on %s, but %s runs on another node now; nothing was changed",
+			number, c.NodeName(ctx, d.Node), i.Name)
 		err = hosting.HintMoveBack(ctx, c, e, i, d.Slot, d.Node, hosting.ThenRunAgain)
 	}
 	if e, isRefusal := errors.AsType[*usererr.Error](err); isRefusal {

@@ -159,7 +159,8 @@ func RemoveDevice(ctx context.Context, c *client.Client, key stmt.Key) (instance
 	}
 	members, err := c.API().Members(ctx)
 	if slices.ContainsFunc(members, func(m api.Member) bool { return m.Key == key && !m.Removed }) {
-		progress.Note(ctx, client.KindMembers, "the key has also joined as an owner of its own, which reads nothing of yours\nhint: the founder ends that too: {form member rm %s}", key)
+		progress.Note(ctx, client.KindMembers, "the key has also joined as an owner of its own, which reads nothing of yours\n"+
+			"hint: the founder ends that too: {form member rm %s}", key)
 	}
 	return ids, err
 }

@@ -45,7 +45,8 @@ func AwaitDrainNews(ctx context.Context, c *client.Client, node stmt.Key, limit 
 	return c.WatchSwarm(ctx, func(w *client.Waiting) (bool, error) {
 		nodes, err := c.API().Nodes(ctx)
 		if err == nil && !isDraining(nodes, node) && w.Passed(w.Begun, limit) {
-			err = usererr.Errorf(api.ExitTimeout, "the node that form talks to has not heard from %s for %s, so it cannot tell what runs there", c.NodeName(ctx, node), limit).
+			err = usererr.Errorf(api.ExitTimeout, "the node that form talks to has not heard from %s for %s, so it cannot tell what runs there",
+				c.NodeName(ctx, node), limit).
 				Hint("the drain continues; to see which nodes answer: {form node ls}")
 		}
 		return isDraining(nodes, node), err
@@ -197,7 +198,8 @@ func waitDrained(ctx context.Context, c *client.Client, node stmt.Key) error {
 	})
 	task.Done()
 	if err == nil && len(confined) > 0 {
-		return usererr.Errorf(api.ExitFailed, "%s cannot move, because no other host is named: %s", phrase.Count(len(confined), "replica"), strings.Join(confined, ", ")).
+		return usererr.Errorf(api.ExitFailed, "%s cannot move, because no other host is named: %s",
+			phrase.Count(len(confined), "replica"), strings.Join(confined, ", ")).
 			Hint("the drain continues; an owner can name another host: {form update INSTANCE --on NODE}").
 			Hint("on its host, to stop an app and tell its owner why: {form node refuse INSTANCE --reason TEXT}").
 			Hint("on its host, to leave the network without them: {form node leave --force}; their data stays there")

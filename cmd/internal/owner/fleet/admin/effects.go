@@ -44,7 +44,8 @@ func PlanDeviceRemoval(ctx context.Context, c *client.Client, key stmt.Key) erro
 	devices, err := Devices(ctx, c)
 	for _, d := range devices {
 		if d.Key == key {
-			progress.Note(ctx, client.KindMembers, "every node closes the connections of %s, and you can never add that key again; its earlier changes stay", key.Short())
+			progress.Note(ctx, client.KindMembers, "every node closes the connections of %s, and you can never add that key again; its earlier changes stay",
+				key.Short())
 		}
 	}
 	return err

@@ -74,7 +74,8 @@ func InvitePublic(ctx context.Context, c *client.Client, r api.InviteRequest) (a
 		return inv, err
 	}
 	if !slices.ContainsFunc(t.Bootstrap, isPublicAddr) {
-		progress.Warn(ctx, client.KindMembers, "the ticket has no address on the internet, so only machines that reach this network can join: %s", strings.Join(t.Bootstrap[:min(len(t.Bootstrap), 1)], ""))
+		progress.Warn(ctx, client.KindMembers, "the ticket has no address on the internet, so only machines that reach this network can join: %s",
+			strings.Join(t.Bootstrap[:min(len(t.Bootstrap), 1)], ""))
 	}
 	bases, err := c.API().Bases(ctx)
 	if err == nil && !slices.ContainsFunc(bases, func(b api.Base) bool { return slices.Contains(t.BasePublishers, b.Publisher) }) {
@@ -208,7 +209,8 @@ func NoteClosedNodes(ctx context.Context, c *client.Client) {
 	}
 	closed := lists.Filter(nodes, func(n api.Node) bool { return n.Memory > 0 && !nodelabel.Welcomes(n.Labels, &appspec.Spec{}) })
 	if len(closed) > 0 {
-		progress.Note(ctx, client.KindHosts, "the apps of an owner who joins with this ticket will not run on %s\nhint: to allow them, set accept = [\"members\"] in formd.toml there",
+		progress.Note(ctx, client.KindHosts, "the apps of an owner who joins with this ticket will not run on %s\n"+
+			"hint: to allow them, set accept = [\"members\"] in formd.toml there",
 			lists.Join(closed, ", ", func(n api.Node) string { return c.NodeName(ctx, n.Key) }))
 	}
 }

@@ -92,7 +92,8 @@ func noteTickets(ctx context.Context, c *client.Client, m api.Member) error {
 	for _, i := range list {
 		came := slices.ContainsFunc(m.Admissions, func(ad api.MemberAdmission) bool { return ad.Invite != nil && *ad.Invite == i.Invite })
 		if came && !i.Revoked && i.Expires != nil && i.Expires.After(time.Now()) {
-			progress.Note(ctx, client.KindMembers, "its ticket is valid until %s, so the same person can join with a new key; to revoke it: {form member invite rm %s}", phrase.Time(i.Expires), i.Invite)
+			progress.Note(ctx, client.KindMembers, "its ticket is valid until %s, so the same person can join with a new key; to revoke it: {form member invite rm %s}",
+				phrase.Time(i.Expires), i.Invite)
 		}
 	}
 	return nil
@@ -127,7 +128,8 @@ func findInvite(ctx context.Context, c *client.Client, name string) (api.InviteI
 	}
 	key, err := stmt.ParseKey(name)
 	if err != nil {
-		return api.InviteInfo{}, usererr.Errorf(api.ExitNotFound, "this node knows no ticket %q", name).Hint("to list the tickets: {form member invite ls}").Hint("or pass the whole ticket")
+		return api.InviteInfo{}, usererr.Errorf(api.ExitNotFound, "this node knows no ticket %q", name).
+			Hint("to list the tickets: {form member invite ls}").Hint("or pass the whole ticket")
 	}
 	return api.InviteInfo{Invite: key}, nil
 }

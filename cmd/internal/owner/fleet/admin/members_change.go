@@ -214,7 +214,8 @@ func CreateTicket(ctx context.Context, c *client.Client, r api.InviteRequest) (a
 		if self, err := c.API().Node(ctx); err != nil {
 			progress.Warn(ctx, client.KindQuota, "cannot tell whether owners need a ticket in this network: %v", err)
 		} else if self.Network.AnyOwner {
-			progress.Warn(ctx, client.KindQuota, "this network also admits owners without a ticket, because of --accept any, and they get no quota\nhint: to limit an owner: {form member quota KEY}")
+			progress.Warn(ctx, client.KindQuota, "this network also admits owners without a ticket, because of --accept any, and they get no quota\n"+
+				"hint: to limit an owner: {form member quota KEY}")
 		}
 	}
 	if slices.Contains(r.Roles, string(stmt.RoleOwner)) && !slices.Contains(r.Roles, string(stmt.RoleNode)) {

@@ -69,7 +69,8 @@ func warnOfLastVoters(ctx context.Context, c *client.Client, node stmt.Key) erro
 	isListed := slices.ContainsFunc(nodes, func(n api.Node) bool { return n.Key == node })
 	hasCopies := slices.ContainsFunc(nodes, func(n api.Node) bool { return n.Copies > 0 })
 	if len(nodes) == 3 && isListed && hasCopies {
-		progress.Warn(ctx, client.KindCopies, "with the two nodes that are left, a takeover needs its owner\nhint: any small third machine can vote: {form node add USER@HOST --witness}")
+		progress.Warn(ctx, client.KindCopies, "with the two nodes that are left, a takeover needs its owner\n"+
+			"hint: any small third machine can vote: {form node add USER@HOST --witness}")
 	}
 	return err
 }
@@ -84,7 +85,8 @@ func warnLostData(ctx context.Context, c *client.Client, node stmt.Key) (emptied
 	}
 	for _, l := range left {
 		if l.copied && l.replica.Loss == world.LossEverything {
-			progress.Warn(ctx, client.KindDisk, "no node that answers has a usable copy of %s/%d, whose data is on %s\nhint: {form status %[1]s}", l.instance, l.replica.Slot, name)
+			progress.Warn(ctx, client.KindDisk, "no node that answers has a usable copy of %s/%d, whose data is on %s\nhint: {form status %[1]s}",
+				l.instance, l.replica.Slot, name)
 		} else if l.copied && l.replica.Loss != world.LossNothing {
 			progress.Warn(ctx, client.KindDisk, "the copies of %s/%d may lack the latest writes on %s\nhint: {form status %[1]s}", l.instance, l.replica.Slot, name)
 		}
@@ -122,7 +124,8 @@ func forgetAsOperator(ctx context.Context, c *client.Client, n api.Node, bases [
 	}
 	if !slices.Contains(keys, stmt.KeyOf(key)) {
 		return api.Forgotten{}, usererr.Errorf(api.ExitNotAllowed, "your key is not an operator of %s", c.NodeName(ctx, n.Key)).
-			Hint("to see its operators: {form node status %s}", n.Key).Hint("or run this command on a node that has the root key; if that node is lost, restore its root.key: docs/how-to/maintain-a-node.md")
+			Hint("to see its operators: {form node status %s}", n.Key).
+			Hint("or run this command on a node that has the root key; if that node is lost, restore its root.key: docs/how-to/maintain-a-node.md")
 	}
 	has, err := c.API().MemberStatements(ctx, n.Key)
 	if err != nil && client.Code(err) != codes.NoEndpoint { // the connected node may be below the floor, and lack the route
@@ -221,7 +224,8 @@ func AssignOperator(ctx context.Context, c *client.Client, n api.Node, operator 
 
 func warnUnconfirmedOperator(ctx context.Context, n api.Node, op stmt.Key) {
 	if !op.IsZero() && !slices.Contains(n.Operators, op) {
-		progress.Warn(ctx, client.KindMembers, "the node does not name this operator, so it is not a peer of the operator's devices\nhint: on the node: formd run --operator %s", op)
+		progress.Warn(ctx, client.KindMembers,
+			"the node does not name this operator, so it is not a peer of the operator's devices\nhint: on the node: formd run --operator %s", op)
 	}
 }
 
@@ -256,7 +260,8 @@ func ConfirmOperator(ctx context.Context, c *client.Client, name string, remove 
 	case errors.Is(err, stmt.ErrInvalid):
 		return node, operator, usererr.Errorf(api.ExitUsage, "%w", err)
 	case errors.Is(err, crdt.ErrQuota):
-		return node, operator, usererr.Errorf(api.ExitNotAllowed, "%w", err).Hint("withdraw the confirmation of a node that is gone, with {form node operator --remove}")
+		return node, operator, usererr.Errorf(api.ExitNotAllowed, "%w", err).
+			Hint("withdraw the confirmation of a node that is gone, with {form node operator --remove}")
 	case err != nil:
 		return node, operator, client.ExplainSignError("confirm that you operate a node", "", err)
 	}

@@ -86,7 +86,8 @@ func draftVouch(ctx context.Context, c *client.Client, me stmt.Key, r VouchReque
 			return appspec.Vouch{}, err
 		}
 	case !exists && len(had.List) >= crdt.MaxVouches:
-		return appspec.Vouch{}, usererr.Errorf(api.ExitFailed, "this key has vouched for %d nodes, which is the limit", crdt.MaxVouches).Hint("vouch with a second key, and name both with --on")
+		return appspec.Vouch{}, usererr.Errorf(api.ExitFailed, "this key has vouched for %d nodes, which is the limit", crdt.MaxVouches).
+			Hint("vouch with a second key, and name both with --on")
 	}
 	return v, nil
 }
@@ -165,10 +166,12 @@ func (p *WithdrawalPlan) addInstance(i api.Instance, caller stmt.Key) {
 
 func (p WithdrawalPlan) report(ctx context.Context, node string) {
 	if len(p.Waits) > 0 {
-		progress.Warn(ctx, client.KindHosts, "%s will stop its replicas of %s; no other node has their data, so they stay down until you vouch again", node, strings.Join(p.Waits, ", "))
+		progress.Warn(ctx, client.KindHosts, "%s will stop its replicas of %s; no other node has their data, so they stay down until you vouch again",
+			node, strings.Join(p.Waits, ", "))
 	}
 	if len(p.Leaves) > 0 {
-		progress.Warn(ctx, client.KindHosts, "%s will stop its replicas of %s; they stay down unless another host can take them over", node, strings.Join(p.Leaves, ", "))
+		progress.Warn(ctx, client.KindHosts, "%s will stop its replicas of %s; they stay down unless another host can take them over",
+			node, strings.Join(p.Leaves, ", "))
 	}
 	if len(p.LosesCopy) > 0 {
 		progress.Warn(ctx, client.KindHosts, "%s will no longer keep copies of %s", node, strings.Join(p.LosesCopy, ", "))
@@ -207,7 +210,8 @@ func findStranded(ctx context.Context, c *client.Client, by, node stmt.Key) (had
 		}
 	}
 	if len(had) > crdt.MaxVouchInstances {
-		return nil, usererr.Errorf(api.ExitFailed, "%d instances have data on that node because of your vouch; the limit for a withdrawal is %d", len(had), crdt.MaxVouchInstances).
+		return nil, usererr.Errorf(api.ExitFailed, "%d instances have data on that node because of your vouch; the limit for a withdrawal is %d",
+			len(had), crdt.MaxVouchInstances).
 			Hint("first let its operator move some away: {form node drain}")
 	}
 	return had, err

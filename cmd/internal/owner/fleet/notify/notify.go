@@ -139,14 +139,16 @@ func Add(ctx context.Context, c *client.Client, url string) (Listed, error) {
 	}
 	errs := r.try(ctx, h, false)
 	if !slices.ContainsFunc(errs, func(err error) bool { return client.ExitCode(err) != api.ExitNotAllowed }) {
-		return Listed{}, usererr.Errorf(api.ExitNotAllowed, "no node may call %s; nothing was changed: %w", h, cmp.Or(append(errs, errNoNode)...)).Hint("to list the nodes: {form node ls}")
+		return Listed{}, usererr.Errorf(api.ExitNotAllowed, "no node may call %s; nothing was changed: %w", h, cmp.Or(append(errs, errNoNode)...)).
+			Hint("to list the nodes: {form node ls}")
 	}
 	r.warnOf(ctx, h, errs)
 	// The first live node speaks, so those that have failed go last.
 	hasFailed := func(k stmt.Key) bool { return errs[slices.Index(r.Nodes, k)] != nil }
 	r.Nodes = append(slices.DeleteFunc(slices.Clone(r.Nodes), hasFailed), lists.Filter(r.Nodes, hasFailed)...)
 	if len(r.Nodes) == 1 {
-		progress.Note(ctx, Kind, "only %s knows the webhook, so nobody would report its death; a second node of any size can: {form node add USER@HOST --witness}", c.NodeName(ctx, r.Nodes[0]))
+		progress.Note(ctx, Kind, "only %s knows the webhook, so nobody would report its death; a second node of any size can: {form node add USER@HOST --witness}",
+			c.NodeName(ctx, r.Nodes[0]))
 	}
 	return r.describe(h), r.sign(ctx)
 }

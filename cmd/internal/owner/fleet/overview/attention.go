@@ -121,7 +121,8 @@ func adviseOnStandbys(i api.Instance, p api.Protection) advice.Text {
 		return edit.QuotaRemedy
 	}
 	if len(i.Spec.Operators) > 0 && len(p.Copies) == p.InStep { // no other host has begun a copy
-		return advice.Textf("only its named hosts may keep a copy; if they all run and have room, name more hosts with {form update --on}; to list them: {form inspect %s}", i.Name)
+		return advice.Textf("only its named hosts may keep a copy; if they all run and have room, name more hosts with {form update --on}; to list them: {form inspect %s}",
+			i.Name)
 	}
 	return advice.Textf("unless a standby is catching up, start its node, free space there, or add a node; to list the standbys: {form inspect %s}", i.Name)
 }
@@ -145,7 +146,8 @@ func (a adviser) adviseOnNode(f attention.Finding) []advice.Text {
 	}
 	remedies := []advice.Text{advice.Plain("start formd on its host, or check the routes and firewalls"), status}
 	if heir, ok := lists.Find(a.nodes, func(o api.Node) bool { return o.Name != "" && o.Name == n.Name && o.Live != "dead" }); ok {
-		remedies = append(remedies, advice.Textf("%s has the same name; if that is this server, installed anew, instances with named hosts need that ID in {form update --on}", heir.Key))
+		remedies = append(remedies,
+			advice.Textf("%s has the same name; if that is this server, installed anew, instances with named hosts need that ID in {form update --on}", heir.Key))
 	}
 	if !a.awaited[n.Key] && n.Instances == 0 && n.Copies == 0 {
 		remedies = append(remedies, advice.Textf("if it will not return: {form node forget %s}", word))

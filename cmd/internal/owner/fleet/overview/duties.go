@@ -44,7 +44,8 @@ func CheckDuties(ctx context.Context, c *client.Client) ([]Concern, error) {
 			continue
 		}
 		if !c.MayAskNodes(i) {
-			progress.Note(ctx, client.KindBackup, "hint: the state of the jobs and backups of %s needs its owner's key: {form jobs %[1]s}; {form backups ls %[1]s}", i.Name)
+			progress.Note(ctx, client.KindBackup, "hint: the state of the jobs and backups of %s needs its owner's key: {form jobs %[1]s}; {form backups ls %[1]s}",
+				i.Name)
 			continue
 		}
 		asking.Go(func() error {

@@ -128,7 +128,8 @@ func History(ctx context.Context, c *client.Client, r HistoryRequest) (Timeline,
 	t.Missing = []string{}
 	name := cmp.Or(t.Names[self.Node.Key.String()], self.Node.Key.Short())
 	if lacksMoves {
-		t.Missing = append(t.Missing, "Replicas moved while "+name+" was down, and no other node could be asked about that. Those moves are missing, or have the time of its return.")
+		t.Missing = append(t.Missing,
+			"Replicas moved while "+name+" was down, and no other node could be asked about that. Those moves are missing, or have the time of its return.")
 	}
 	return t, nil
 }

@@ -190,7 +190,8 @@ func (n narrator) describeCopyWithoutHolder(i api.Instance, c explain.CopyForeca
 	f.Text = fmt.Sprintf("%s would keep %d of %d copies in step, because its holder %s does not answer", name, f.Left, max(f.Left, c.Wanted+1), holder)
 	switch {
 	case c.IsLast:
-		f.Text = fmt.Sprintf("%s would lose its last reachable copy, because its holder %s does not answer; if neither node returned, it would lose all its data", name, holder)
+		f.Text = fmt.Sprintf("%s would lose its last reachable copy, because its holder %s does not answer; if neither node returned, it would lose all its data",
+			name, holder)
 	case c.Automatic:
 		f.Severity, f.Text = Warning, f.Text+"; a standby would take over by itself"
 	default:

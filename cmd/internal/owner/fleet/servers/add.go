@@ -117,7 +117,8 @@ func (p *AddPlan) install(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	return p.server.do(ctx, "install", vars{"file": name, "sum": p.pack.SHA256, "witness": strconv.FormatBool(p.settings.Witness)}, "installing formation "+p.version, "install the package")
+	return p.server.do(ctx, "install", vars{"file": name, "sum": p.pack.SHA256, "witness": strconv.FormatBool(p.settings.Witness)},
+		"installing formation "+p.version, "install the package")
 }
 
 // start writes the settings and the ticket, and makes formd run with them. If that fails, a node that ran
@@ -161,7 +162,8 @@ func (p *AddPlan) start(ctx context.Context) (self api.Self, err error) {
 	if failed, ok := errors.AsType[*rootshell.FailedError](err); ok {
 		e := usererr.Errorf(api.ExitFailed, "formd does not start on %s%s", p.host(), failed.Output)
 		if isChanged && s.has("active") {
-			if err := s.do(ctx, "undo", vars{"text": now["settings"], "data": p.settings.Data}, "restoring the earlier settings", "restore the earlier settings"); err != nil {
+			if err := s.do(ctx, "undo", vars{"text": now["settings"], "data": p.settings.Data},
+				"restoring the earlier settings", "restore the earlier settings"); err != nil {
 				return self, errors.Join(e, err)
 			}
 			e.Hint("the node runs with its earlier settings again")
@@ -198,7 +200,8 @@ func (p *AddPlan) connect(ctx context.Context, self api.Self) (addr string, err 
 		return "", ctx.Err()
 	}
 	ports := portsOf(self.Node.Addrs)
-	blocked := fmt.Sprintf("the node on %s runs, but does not answer on %s; %s", p.host(), clip.Printable(strings.Join(ports, " or ")), blameFirewall(p.server.facts))
+	blocked := fmt.Sprintf("the node on %s runs, but does not answer on %s; %s",
+		p.host(), clip.Printable(strings.Join(ports, " or ")), blameFirewall(p.server.facts))
 	if p.settings.Ingress {
 		ports = append(ports, lists.Map(ingressPorts(p.settings.Config), tcpPort)...)
 	}

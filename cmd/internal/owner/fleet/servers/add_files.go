@@ -76,7 +76,8 @@ func (p *AddPlan) planPackage(ctx context.Context) (err error) {
 		return err
 	}
 	defer file.Close()
-	out, err := s.runStep(ctx, rootshell.Step{Name: "package", Vars: vars{"installed": installed}, Input: file, Size: min(p.pack.Size, packageHead)}, "read the package")
+	out, err := s.runStep(ctx,
+		rootshell.Step{Name: "package", Vars: vars{"installed": installed}, Input: file, Size: min(p.pack.Size, packageHead)}, "read the package")
 	if err != nil {
 		return err
 	}
@@ -88,7 +89,8 @@ func (p *AddPlan) planPackage(ctx context.Context) (err error) {
 		return refuse(p.host(), "has version %s, which is newer than the package's %s", installed, p.version).
 			Hint("upgrade form on this machine, or name the newer package with --package FILE")
 	case !deb.has("supported"):
-		return usererr.Errorf(api.ExitUsage, "%s has version %s, which is older than form node add", p.pack.Path, p.version).Hint("use the package of this form's release")
+		return usererr.Errorf(api.ExitUsage, "%s has version %s, which is older than form node add", p.pack.Path, p.version).
+			Hint("use the package of this form's release")
 	case isWhole && installed == p.version && cmp.Or(s.text("package-sum"), p.pack.SHA256) == p.pack.SHA256:
 		p.pack = download.File{}
 	case installed == "" || installed == p.version:

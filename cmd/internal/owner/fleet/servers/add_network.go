@@ -100,7 +100,8 @@ func (p *AddPlan) chooseNetwork(ctx context.Context) error {
 			return err
 		}
 		if given != nil && given.Network() != p.network.Network() {
-			return usererr.Errorf(api.ExitUsage, "--join-file has a ticket of network %s, and the kit is in network %s", given.Network().Short(), p.network.Network().Short()).
+			return usererr.Errorf(api.ExitUsage, "--join-file has a ticket of network %s, and the kit is in network %s",
+				given.Network().Short(), p.network.Network().Short()).
 				Hint("for another network, use another kit: --config FOLDER")
 		}
 	case given != nil:
@@ -136,7 +137,8 @@ func (p *AddPlan) findKitNetwork(ctx context.Context, own *stmt.Ticket) (err err
 	if own == nil {
 		p.network = live
 	} else if err == nil && live.Network() != own.Network() {
-		return usererr.Errorf(api.ExitUsage, "the kit's ticket is for network %s, but form connects to a node of network %s", own.Network().Short(), live.Network().Short()).
+		return usererr.Errorf(api.ExitUsage, "the kit's ticket is for network %s, but form connects to a node of network %s",
+			own.Network().Short(), live.Network().Short()).
 			Hint("unset FORM_API and FORM_PEER, or name a node of the ticket's network with --peer")
 	}
 	p.network.Bootstrap = mergeAddrs(live.Bootstrap, p.network.Bootstrap)
@@ -202,7 +204,8 @@ func (p *AddPlan) chooseInvite(ctx context.Context) (func(context.Context) (stmt
 	}
 	if given := p.request.Ticket; given != nil {
 		if _, err := given.Join(given.Root, stmt.RoleNode, time.Now()); err != nil && !given.Root.IsZero() {
-			return nil, usererr.Errorf(api.ExitNotAllowed, "the ticket in --join-file does not admit a node: %w", err).Hint("ask for a new one: {form member invite --role node}")
+			return nil, usererr.Errorf(api.ExitNotAllowed, "the ticket in --join-file does not admit a node: %w", err).
+				Hint("ask for a new one: {form member invite --role node}")
 		}
 		return passOn(*given), nil
 	}
@@ -223,7 +226,8 @@ func (p *AddPlan) chooseInvite(ctx context.Context) (func(context.Context) (stmt
 	if _, err := p.network.Join(p.network.Root, stmt.RoleNode, time.Now()); err == nil || p.network.Root.IsZero() {
 		return passOn(p.network), nil
 	}
-	return nil, usererr.Errorf(api.ExitNotAllowed, "your key is only a member of network %s, and its ticket admits no node; nothing was changed", p.network.Network().Short()).
+	return nil, usererr.Errorf(api.ExitNotAllowed, "your key is only a member of network %s, and its ticket admits no node; nothing was changed",
+		p.network.Network().Short()).
 		Hint("ask the holder of the root key for a ticket: {form member invite --role node}").
 		Hint("save it to a file, and run: {form node add %s --join-file FILE}", p.request.Target).
 		Hint("or found a network of your own with another kit: --config FOLDER")

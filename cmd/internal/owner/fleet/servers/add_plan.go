@@ -181,7 +181,8 @@ func (p *AddPlan) planSettings(ctx context.Context) error {
 		if s.Ingress {
 			ports = append(ports, lists.Map(ingressPorts(s.Config), tcpPort)...)
 		}
-		progress.Warn(ctx, KindServer, "%s", advice.WithHints(fmt.Sprintf("the firewall of %s (%s) has no rule for the node's port", p.host(), f.text("firewall")), firewallHints(f, ports...)...))
+		progress.Warn(ctx, KindServer, "%s",
+			advice.WithHints(fmt.Sprintf("the firewall of %s (%s) has no rule for the node's port", p.host(), f.text("firewall")), firewallHints(f, ports...)...))
 	}
 	return s.check()
 }
@@ -221,7 +222,8 @@ func (p *AddPlan) planIngress(ctx context.Context) error {
 		s.state("ingress")
 		if s.Ingress && len(taken) > 0 {
 			s.Ingress = false
-			progress.Warn(ctx, KindServer, "another program listens on port %d of %s, so the node will serve no sites\nhint: stop that program, and run: {form node add %s --ingress}",
+			progress.Warn(ctx, KindServer, "another program listens on port %d of %s, so the node will serve no sites\n"+
+				"hint: stop that program, and run: {form node add %s --ingress}",
 				taken[0], p.host(), p.request.Target)
 		}
 	}
@@ -246,7 +248,8 @@ func (p *AddPlan) planSpace(ctx context.Context) error {
 		progress.Warn(ctx, KindServer, "%s has no KVM, so its VMs are emulated, and apps run about ten times slower\n"+
 			"hint: for full speed, use a dedicated server, or a VM with nested virtualisation", p.host())
 		if p.server.has("old-qemu") {
-			progress.Warn(ctx, KindServer, "the QEMU of %s emulates no AVX, so programs that need it crash, such as MongoDB\nhint: use Debian 12, Ubuntu 24.04, or later", p.host())
+			progress.Warn(ctx, KindServer,
+				"the QEMU of %s emulates no AVX, so programs that need it crash, such as MongoDB\nhint: use Debian 12, Ubuntu 24.04, or later", p.host())
 		}
 	}
 	return nil

@@ -145,9 +145,11 @@ func (w *weigher) add(i api.Instance, eligible []api.Node) {
 	switch {
 	case len(w.losses) > losses || w.isDead:
 	case slices.Contains(i.Spec.Voters, w.node.Key) && 2*len(voters) <= len(i.Spec.Voters):
-		w.lose(advice.Textf("first give it other voters: {form update %s --voters NODE,…}", i.Name), "%s would stop, because too few of its voters would be left", i.Name)
+		w.lose(advice.Textf("first give it other voters: {form update %s --voters NODE,…}", i.Name), "%s would stop, because too few of its voters would be left",
+			i.Name)
 	case i.Spec.Replicate == appspec.ReplicateStrict && len(eligible) < 2:
-		w.lose(advice.Textf("or let it go on with one copy: {form update %s --replicate sync}", i.Name), "%s would confirm no write, because its mode is strict, and one node would be left", i.Name)
+		w.lose(advice.Textf("or let it go on with one copy: {form update %s --replicate sync}", i.Name),
+			"%s would confirm no write, because its mode is strict, and one node would be left", i.Name)
 	case w.hasOnlyPack(i) && len(eligible) == 0:
 		w.lose(w.adviseOnRoom(i, eligible), "no other node has the pack of %s, or may run it", i.Name)
 	case w.hasOnlyPack(i):
@@ -162,7 +164,8 @@ func (w *weigher) add(i api.Instance, eligible []api.Node) {
 // addTakeover warns if two nodes are left, because neither of them has a majority without the other.
 func (w *weigher) addTakeover(i api.Instance) {
 	if len(w.nodes) == 2 && slices.ContainsFunc(i.Protection, func(p api.Protection) bool { return p.Automatic }) {
-		w.warn("with two nodes left, a standby takes %s over only when you run {form takeover}\nhint: a third node makes that automatic again: {form node add USER@HOST}", i.Name)
+		w.warn("with two nodes left, a standby takes %s over only when you run {form takeover}\n"+
+			"hint: a third node makes that automatic again: {form node add USER@HOST}", i.Name)
 	}
 }
 

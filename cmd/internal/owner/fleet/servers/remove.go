@@ -181,7 +181,8 @@ func (p *RemovePlan) findServer(ctx context.Context) (err error) {
 		if p.isDead, err = p.awaitDeath(ctx); err != nil {
 			return err
 		} else if !p.isDead {
-			return cmp.Or(absent, error(refuse(p.Name, "answers, but its formd on %s does not run", p.request.Target.Host).Hint("another host may have a copy of its key: {form doctor}")))
+			return cmp.Or(absent,
+				error(refuse(p.Name, "answers, but its formd on %s does not run", p.request.Target.Host).Hint("another host may have a copy of its key: {form doctor}")))
 		}
 	}
 	if absent != nil && client.ExitCode(absent) == api.ExitNotAllowed { // the server is there, so do not leave it half removed
@@ -254,7 +255,10 @@ func (p *RemovePlan) planMoves(ctx context.Context) (err error) {
 		}
 		l.weighSites(ctx, p.swarm)
 	} else if p.server == nil || p.server.node.hasDisks && !p.server.node.isLeaving {
-		l.losses = []loss{{"it is the network's only node, and cannot tell which apps it has, because it does not answer", advice.Textf("start the node again: {form node add USER@HOST}")}}
+		l.losses = []loss{{
+			"it is the network's only node, and cannot tell which apps it has, because it does not answer",
+			advice.Textf("start the node again: {form node add USER@HOST}"),
+		}}
 	}
 	if p.server != nil && p.server.node.hasRootKey && p.forgets {
 		l.losses = append(l.losses, loss{"it has the network's root key", advice.Textf("first move root.key into the data folder of another node, and restart both")})

@@ -86,7 +86,8 @@ func (w *weigher) addDeleted(here, elsewhere []api.LeftVolumes) {
 		switch {
 		case hasHolder, hasStandby && v.Standby:
 		case hasStandby:
-			w.warn("only a standby's copy of the deleted %s/%d will be left, and it may lack the last writes\nhint: if you need that data, first run: {form restore --deleted %[1]s}", name, v.Slot)
+			w.warn("only a standby's copy of the deleted %s/%d will be left, and it may lack the last writes\n"+
+				"hint: if you need that data, first run: {form restore --deleted %[1]s}", name, v.Slot)
 		default:
 			w.lose(advice.Textf("first bring %s back: {form restore --deleted %[1]s}; or give its volumes up: {form disk erase %[1]s}", name),
 				"the volumes of the deleted %s/%d exist only on this node", name, v.Slot)
@@ -99,6 +100,7 @@ func (w *weigher) addEarlierDisks(i api.Instance, disks []client.NodeDisk) {
 	if slices.ContainsFunc(disks, func(d client.NodeDisk) bool {
 		return d.State == api.DiskAside || d.State == api.DiskCheckpoint || d.State == api.DiskVolumesLeft
 	}) {
-		w.warn("the set-aside disks and checkpoints of %s on this node do not move, so no rollback or restore can use them afterwards\nhint: to list them: {form disk ls %[1]s}", i.Name)
+		w.warn("the set-aside disks and checkpoints of %s on this node do not move, so no rollback or restore can use them afterwards\n"+
+			"hint: to list them: {form disk ls %[1]s}", i.Name)
 	}
 }

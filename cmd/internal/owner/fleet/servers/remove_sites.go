@@ -73,7 +73,8 @@ func (w *weigher) addSites(i api.Instance, describe func(stmt.Key) string) {
 	case isRunning && !w.isDead && len(w.nodes) > 0: // a dead node serves nothing, and the last one has no successor
 		w.lose(addIngressHint, "no other ingress serves %s at %s", i.Name, names)
 	default:
-		w.warn("no other ingress serves %s at %s\nhint: to serve sites on another server: {form node add USER@HOST --ingress}; then point the DNS records at it", i.Name, names)
+		w.warn("no other ingress serves %s at %s\n"+
+			"hint: to serve sites on another server: {form node add USER@HOST --ingress}; then point the DNS records at it", i.Name, names)
 	}
 	if len(shared) > 0 {
 		w.warn("this node will no longer serve %s at %s, so visitors fail while a DNS record names this node\nhint: first point those records at %s",

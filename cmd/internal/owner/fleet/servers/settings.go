@@ -74,7 +74,8 @@ func applySettings(present config.Config, words []string) (settings, error) {
 
 func (s settings) check() error {
 	if err := s.Validate(); err != nil {
-		return usererr.Errorf(api.ExitUsage, "the node's settings would be invalid: %w", err).Hint("correct them with --set KEY=VALUE; docs/formd.toml explains every setting")
+		return usererr.Errorf(api.ExitUsage, "the node's settings would be invalid: %w", err).
+			Hint("correct them with --set KEY=VALUE; docs/formd.toml explains every setting")
 	}
 	return nil
 }

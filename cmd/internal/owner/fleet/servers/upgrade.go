@@ -47,7 +47,8 @@ func (l Laptop) ListServers(ctx context.Context) (targets []rootshell.Target, er
 		}
 	}
 	if len(unknown) > 0 || len(targets) == 0 {
-		return nil, usererr.Errorf(api.ExitNotFound, "this machine does not know how to log in to %s; nothing was changed", cmp.Or(strings.Join(unknown, ", "), "any node")).
+		return nil, usererr.Errorf(api.ExitNotFound, "this machine does not know how to log in to %s; nothing was changed",
+			cmp.Or(strings.Join(unknown, ", "), "any node")).
 			Hint("name the servers once, as in: {form node upgrade root@203.0.113.7 admin@web2}")
 	}
 	return targets, nil
@@ -87,7 +88,8 @@ func (p *AddPlan) ApplyUpgrade(ctx context.Context) (done Added, err error) {
 		return name == "", err
 	})
 	if err == nil && !isWell {
-		err = usererr.Errorf(api.ExitTimeout, "%s is upgraded, but %s has fewer ready replicas or copies than before", done.Name, worse).Hint("to see why: {form explain %s}", worse)
+		err = usererr.Errorf(api.ExitTimeout, "%s is upgraded, but %s has fewer ready replicas or copies than before", done.Name, worse).
+			Hint("to see why: {form explain %s}", worse)
 	}
 	return done, err
 }

@@ -164,7 +164,9 @@ func (s source) open(ctx context.Context) (*api.Client, error) {
 
 // askAll calls ask for each node, within limit. It returns the answers, and a problem for each node that gave
 // none. The error is that of ctx.
-func askAll[T any](ctx context.Context, sources []source, limit time.Duration, ask func(context.Context, source, *api.Client) ([]T, error)) ([]T, []report.Problem, error) {
+func askAll[T any](
+	ctx context.Context, sources []source, limit time.Duration, ask func(context.Context, source, *api.Client) ([]T, error),
+) ([]T, []report.Problem, error) {
 	answers, errs := make([][]T, len(sources)), make([]error, len(sources))
 	var asking errgroup.Group
 	asking.SetLimit(nodesAtOnce)

@@ -46,7 +46,9 @@ var envdRoutes = map[string]handler{
 		return r.relayList(sandboxwire.Call{Op: sandboxwire.List, Path: b.Path, Number: b.Depth}, "entries", func(e sandboxwire.Event) any { return e.Entry })
 	}),
 	"POST /process.Process/List": withBody(func(r *request, _ struct{}) error {
-		return r.relayList(sandboxwire.Call{Op: sandboxwire.Commands}, "processes", func(e sandboxwire.Event) any { return object{"pid": e.PID, "config": e.Command} })
+		return r.relayList(sandboxwire.Call{Op: sandboxwire.Commands}, "processes", func(e sandboxwire.Event) any {
+			return object{"pid": e.PID, "config": e.Command}
+		})
 	}),
 	"POST /process.Process/Start":      withBody(startCommand),
 	"POST /process.Process/Connect":    onCommand(sandboxwire.Attach),
@@ -140,7 +142,9 @@ func startCommand(r *request, b struct {
 	} else if err := checkVariables(b.Process.Env); err != nil {
 		return err
 	}
-	return r.followCommand(sandboxwire.Call{Op: sandboxwire.Start, Command: b.Process, Terminal: b.PTY.toSize(), Stdin: !isFalse(b.Stdin), Timeout: time.Duration(millis) * time.Millisecond})
+	return r.followCommand(sandboxwire.Call{
+		Op: sandboxwire.Start, Command: b.Process, Terminal: b.PTY.toSize(), Stdin: !isFalse(b.Stdin), Timeout: time.Duration(millis) * time.Millisecond,
+	})
 }
 
 // followCommand streams a command's events until it ends.

@@ -67,7 +67,8 @@ func (a AIAgent) explain(err error) (text string, hints []string) {
 	case errors.Is(err, crdt.ErrRevokedKey), client.Code(err) == codes.NotDevice:
 		return text, []string{"tell the person, who can make an agent with a new key: " + a.command("mcp", "init", "--name", cmp.Or(a.Name, "agent")+"-2")}
 	case errors.Is(err, edit.ErrMayNotCreate):
-		return text, []string{"tell the person, who can create the instance and allow this key to deploy it, or make a sandbox with: " + a.command("mcp", "init", "--name", "sandbox", "--sandbox")}
+		return text, []string{"tell the person, who can create the instance and allow this key to deploy it, or make a sandbox with: " +
+			a.command("mcp", "init", "--name", "sandbox", "--sandbox")}
 	case errors.Is(err, crdt.ErrNotOwner), errors.Is(err, stmt.ErrAuthority):
 		return text, []string{a.hintMoreRights()}
 	case byNode:

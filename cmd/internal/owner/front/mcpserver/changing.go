@@ -22,17 +22,24 @@ import (
 func (s *Server) changingTools() []tool {
 	mayDeploy := func(r client.Rights) bool { return r.Deploy }
 	return []tool{
-		newTool(s, "ship", destroys, mayDeploy, "Build a folder, or take an image, and run it. An instance of that name is updated; only an owner's key creates one. "+
-			"The files that the app has written stay. The person is asked before an ephemeral app's disk is replaced, and for added or removed volumes and fewer copies. It takes no compose file. Nodes undo a release that does not become ready.", connected(s, s.ship)),
+		newTool(s, "ship", destroys, mayDeploy,
+			"Build a folder, or take an image, and run it. An instance of that name is updated; only an owner's key creates one. "+
+				"The files that the app has written stay. The person is asked before an ephemeral app's disk is replaced, and for added or removed volumes and fewer copies. It takes no compose file. Nodes undo a release that does not become ready.",
+			connected(s, s.ship)),
 		newTool(s, "scale", destroys, mayDeploy, "Change the number of replicas. The person is asked before replicas with data are removed.", connected(s, s.scale)),
 		newTool(s, "restart", changes, mayDeploy, "Reboot an instance's VMs, or start a stopped instance. Disks and volumes stay.", connected(s, restart)),
-		newTool(s, "rollback", destroys, mayDeploy, "Return to an earlier release. Disks and volumes stay, unless a later release had replaced the disk; the person is then asked first. "+
-			"Variables stay too, unless release is given, which also undoes a change of settings alone.", connected(s, s.rollback)),
+		newTool(s, "rollback", destroys, mayDeploy,
+			"Return to an earlier release. Disks and volumes stay, unless a later release had replaced the disk; the person is then asked first. "+
+				"Variables stay too, unless release is given, which also undoes a change of settings alone.", connected(s, s.rollback)),
 		newTool(s, "checkpoint", destroys, func(r client.Rights) bool { return r.Volumes }, "Save an instance's data on its nodes, or restart it with saved data. "+
-			"The person is asked before a restore. The tool history lists checkpoints. Only the person deletes one, with form checkpoint rm.", connected(s, s.checkpoint)),
-		newTool(s, "exec", destroys, func(r client.Rights) bool { return r.Shell }, "Run a command in one replica, without a shell or a terminal, and return its exit code and "+
-			"the end of its output. If the key may, the server first makes a checkpoint, at most every ten minutes. Nothing else undoes what the command deletes.", connected(s, s.exec)),
-		newTool(s, "delete", destroys, func(r client.Rights) bool { return r.Own }, "Delete an instance. The person is asked first, and its data is saved in a backup file.",
+			"The person is asked before a restore. The tool history lists checkpoints. Only the person deletes one, with form checkpoint rm.",
+			connected(s, s.checkpoint)),
+		newTool(s, "exec", destroys, func(r client.Rights) bool { return r.Shell },
+			"Run a command in one replica, without a shell or a terminal, and return its exit code and "+
+				"the end of its output. If the key may, the server first makes a checkpoint, at most every ten minutes. Nothing else undoes what the command deletes.",
+			connected(s, s.exec)),
+		newTool(s, "delete", destroys, func(r client.Rights) bool { return r.Own },
+			"Delete an instance. The person is asked first, and its data is saved in a backup file.",
 			connected(s, s.delete)),
 	}
 }

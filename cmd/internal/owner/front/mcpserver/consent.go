@@ -85,15 +85,18 @@ func (s *Server) ask(req *mcp.CallToolRequest, call string, p *proposal, notes [
 	}
 	state, ok := s.questions.add(openQuestion{p, call, notes, time.Now()})
 	if !ok {
-		return nil, usererr.Errorf(api.ExitFailed, "%d questions wait for the person's answer; nothing was changed", maxQuestions).Hint("the person can run: %s", p.command)
+		return nil, usererr.Errorf(api.ExitFailed, "%d questions wait for the person's answer; nothing was changed", maxQuestions).
+			Hint("the person can run: %s", p.command)
 	}
 	// The box must be ticked, because some clients accept a form without fields by themselves.
 	form := &jsonschema.Schema{Type: "object", Properties: map[string]*jsonschema.Schema{
 		consentField: {Type: "boolean", Title: "Yes, do it", Default: []byte("false")},
 	}}
 	return &mcp.CallToolResult{
-		RequestState:  state,
-		InputRequests: mcp.InputRequestMap{consentField: &mcp.ElicitParams{Mode: "form", Message: plainText(s.cfg.AIAgent.introduce(p.question)), RequestedSchema: form}},
+		RequestState: state,
+		InputRequests: mcp.InputRequestMap{consentField: &mcp.ElicitParams{
+			Mode: "form", Message: plainText(s.cfg.AIAgent.introduce(p.question)), RequestedSchema: form,
+		}},
 	}, nil
 }
 
@@ -104,7 +107,8 @@ func (s *Server) resume(ctx context.Context, req *mcp.CallToolRequest, call stri
 		return outcome{}, usererr.Errorf(api.ExitNotAllowed, "this answer belongs to no open question; nothing was changed").Hint("call the tool again")
 	}
 	if a, _ := req.Params.InputResponses[consentField].(*mcp.ElicitResult); a == nil || a.Action != "accept" || a.Content[consentField] != true {
-		return outcome{}, usererr.Errorf(api.ExitNotAllowed, "the person has not agreed; nothing was changed").Hint("do not try another way; ask the person what to do")
+		return outcome{}, usererr.Errorf(api.ExitNotAllowed, "the person has not agreed; nothing was changed").
+			Hint("do not try another way; ask the person what to do")
 	}
 	r.addNotes(q.notes...)
 	return connected(s, func(ctx context.Context, c *client.Client, p *proposal) (outcome, error) { return p.carryOut(ctx, c) })(ctx, q.proposal)

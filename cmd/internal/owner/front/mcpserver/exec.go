@@ -112,7 +112,8 @@ func runCommand(ctx context.Context, c *client.Client, i api.Instance, h client.
 }
 
 // printSecrets prints each secret file with a zero byte after it, and then the environment.
-const printSecrets = `for f in ` + guestwire.SecretsDir + `/* ` + guestwire.SecretsDir + `/.[!.]*; do if [ -f "$f" ]; then cat "$f" || exit; printf '\0'; fi; done
+const printSecrets = `for f in ` + guestwire.SecretsDir + `/* ` + guestwire.SecretsDir +
+	`/.[!.]*; do if [ -f "$f" ]; then cat "$f" || exit; printf '\0'; fi; done
 printf %s '` + environmentMark + `'; cat /proc/self/environ`
 
 const environmentMark = "-- environment --"

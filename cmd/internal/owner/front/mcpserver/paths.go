@@ -184,7 +184,8 @@ func refuseKey(path string) error {
 		isKey = isKey || isPlain
 	}
 	if isKey {
-		return usererr.Errorf(api.ExitNotAllowed, "%s looks like a private key, so its folder is not shipped", path).Hint("ask the person to move the key out of the folder")
+		return usererr.Errorf(api.ExitNotAllowed, "%s looks like a private key, so its folder is not shipped", path).
+			Hint("ask the person to move the key out of the folder")
 	}
 	return nil
 }

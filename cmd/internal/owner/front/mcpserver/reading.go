@@ -36,15 +36,21 @@ func (s *Server) readingTools() []tool {
 	mayRead := func(r client.Rights) bool { return r.Read }
 	return []tool{
 		newTool(s, "list", reads, mayRead, "List the instances, with their status and URLs.", connectedToRead(s, s.listInstances)),
-		newTool(s, "status", reads, mayRead, "Show one instance: PENDING, SUCCESS or FAILURE with the reason, its replicas, size and URLs, and the names of its variables.",
+		newTool(s, "status", reads, mayRead,
+			"Show one instance: PENDING, SUCCESS or FAILURE with the reason, its replicas, size and URLs, and the names of its variables.",
 			connectedToRead(s, s.showStatus)),
 		newTool(s, "explain", reads, mayRead, "Explain why each replica runs on its node, or why it does not run.", connectedToRead(s, s.explainPlacement)),
-		newTool(s, "events", reads, mayRead, "List what has happened, and why: releases, crashes, takeovers, nodes that died. The latest event comes last.", connectedToRead(s, listEvents)),
+		newTool(s, "events", reads, mayRead,
+			"List what has happened, and why: releases, crashes, takeovers, nodes that died. The latest event comes last.", connectedToRead(s, listEvents)),
 		newTool(s, "logs", reads, mayRead, "Read the end of an app's output. The latest line comes last.", connectedToRead(s, s.readLogs)),
-		newTool(s, "history", reads, mayRead, "List an instance's checkpoints and disks, also the disks of earlier releases that rollback returns to; or its numbered releases.", connectedToRead(s, listHistory)),
-		newTool(s, "usage", reads, func(r client.Rights) bool { return r.Usage }, "Show the CPU, memory, disk and network that replicas use.", connectedToRead(s, showUsage)),
-		newTool(s, "validate", reads, func(client.Rights) bool { return true }, "Check the Formfile or Dockerfile of a folder, without building it. Mistakes have their line and a hint. "+
-			"For a new app, write an ordinary Dockerfile.",
+		newTool(s, "history", reads, mayRead,
+			"List an instance's checkpoints and disks, also the disks of earlier releases that rollback returns to; or its numbered releases.",
+			connectedToRead(s, listHistory)),
+		newTool(s, "usage", reads, func(r client.Rights) bool { return r.Usage },
+			"Show the CPU, memory, disk and network that replicas use.", connectedToRead(s, showUsage)),
+		newTool(s, "validate", reads, func(client.Rights) bool { return true },
+			"Check the Formfile or Dockerfile of a folder, without building it. Mistakes have their line and a hint. "+
+				"For a new app, write an ordinary Dockerfile.",
 			s.validate),
 	}
 }
@@ -148,12 +154,15 @@ func (s *Server) showStatus(ctx context.Context, c *client.Client, in statusInpu
 		progress.Warn(ctx, client.KindHosts, "%v", err)
 	}
 	d := details{
-		summary: s.cfg.AIAgent.summarise(i), Desired: i.Desired, Replicas: []replica{}, CPUs: i.Spec.VCPU, MemoryBytes: i.Spec.MemoryBytes, DiskBytes: i.Spec.DiskBytes,
+		summary: s.cfg.AIAgent.summarise(i), Desired: i.Desired, Replicas: []replica{},
+		CPUs: i.Spec.VCPU, MemoryBytes: i.Spec.MemoryBytes, DiskBytes: i.Spec.DiskBytes,
 		Expose: i.Spec.Expose, Variables: slices.Sorted(maps.Keys(i.Spec.AllVariables())), Protection: i.Protection, Simulated: i.Simulated,
 		Hints: advice.RenderAll(hints, s.cfg.AIAgent.kitFor),
 	}
 	for _, r := range i.Replicas {
-		d.Replicas = append(d.Replicas, replica{r.Slot, c.NodeName(ctx, r.Node), r.Live, r.Phase, r.Ready, s.cfg.AIAgent.quoteNode(r.Reason), r.ExitCode, s.cfg.AIAgent.quoteNode(r.Undone), r.Accel})
+		d.Replicas = append(d.Replicas, replica{
+			r.Slot, c.NodeName(ctx, r.Node), r.Live, r.Phase, r.Ready, s.cfg.AIAgent.quoteNode(r.Reason), r.ExitCode, s.cfg.AIAgent.quoteNode(r.Undone), r.Accel,
+		})
 	}
 	return outcome{result: d}, nil
 }

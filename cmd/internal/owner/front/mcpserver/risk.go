@@ -96,7 +96,8 @@ func (s *Server) runWithRisk(ctx context.Context, c *client.Client, r risk, chan
 			}
 			out.wayBack = slices.Concat(s.wayBackAfter(out, i, p), restores)
 			if checkpoint != "" {
-				progress.Note(ctx, client.KindDisk, "checkpoint %s has the data from before this change; the last %d such checkpoints are kept", checkpoint, checkpointsKept)
+				progress.Note(ctx, client.KindDisk, "checkpoint %s has the data from before this change; the last %d such checkpoints are kept",
+					checkpoint, checkpointsKept)
 			}
 			if checkpoint != "" && out.result != nil {
 				pruneSeries(ctx, c, i, p.checkpoint, aiAgentPrefix)
@@ -211,7 +212,8 @@ func (s *Server) planProtection(r risk, survey client.DiskSurvey, rights client.
 	if len(r.givesUp) > 0 && !r.replacesDisks && slices.ContainsFunc(i.Replicas, appinfo.MayHaveData) {
 		var sentence string
 		p.checkpoint, sentence = planCheckpoint(i, survey, rights)
-		p.explains = append(p.explains, "This release is the first with EPHEMERAL "+quoteForPerson(r.givesUp...)+", so it gives up what the app has written there.", sentence)
+		p.explains = append(p.explains,
+			"This release is the first with EPHEMERAL "+quoteForPerson(r.givesUp...)+", so it gives up what the app has written there.", sentence)
 	}
 	if r.dropsCommits {
 		p.explains = append(p.explains, "This release may lack the changes that were committed. The present release still has them.")
@@ -221,8 +223,9 @@ func (s *Server) planProtection(r risk, survey client.DiskSurvey, rights client.
 		if lacksHolder(i, survey) {
 			return p, refuse("it would lose copies while the node of a replica does not answer").Hint("or start that node, and try again")
 		}
-		p.explains = append(p.explains, fmt.Sprintf("Standbys delete their copies, so that each replica's data is on only %s. If that data is lost, only a backup brings it back.",
-			phrase.Count(r.keepsCopies, "node")))
+		p.explains = append(p.explains,
+			fmt.Sprintf("Standbys delete their copies, so that each replica's data is on only %s. If that data is lost, only a backup brings it back.",
+				phrase.Count(r.keepsCopies, "node")))
 		p.wayBack = append(p.wayBack, s.command("update", name, "--replicate", fmt.Sprintf("%s,copies=%d", i.Spec.Replicate, i.Protection[0].Wanted+1)))
 	}
 	if len(r.hides) > 0 && len(slotsWithData(i, survey)) > 0 {
@@ -318,7 +321,8 @@ func (s *Server) protect(ctx context.Context, c *client.Client, r risk, p protec
 	for _, slot := range p.backups {
 		file, err := s.backUp(ctx, c, i, slot, !rights.Own)
 		if err != nil {
-			return nil, "", stoppedBy(err, fmt.Sprintf("%s/%d could not be backed up", i.Name, slot)).Hint("to do it without a way back, the person can run: %s", r.command)
+			return nil, "", stoppedBy(err, fmt.Sprintf("%s/%d could not be backed up", i.Name, slot)).
+				Hint("to do it without a way back, the person can run: %s", r.command)
 		}
 		progress.Note(ctx, client.KindBackup, "%s has a backup of %s/%d", file, wholeName(i), slot)
 		words := []string{"restore", file}

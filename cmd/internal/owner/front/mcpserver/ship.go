@@ -123,7 +123,9 @@ func (in shipInput) request() (r ship.Request, flags []string, err error) {
 		flags = append(flags, "--build-arg", arg)
 	}
 	r.KeepDisk, r.NewDisk, r.DropCommits, r.SeparateData = in.KeepDisk, in.NewDisk, in.DropCommits, in.SeparateData
-	switches := map[string]bool{"--reset": in.Reset, "--keep-disk": in.KeepDisk, "--new-disk": in.NewDisk, "--drop-commits": in.DropCommits, "--separate-data": in.SeparateData}
+	switches := map[string]bool{
+		"--reset": in.Reset, "--keep-disk": in.KeepDisk, "--new-disk": in.NewDisk, "--drop-commits": in.DropCommits, "--separate-data": in.SeparateData,
+	}
 	flags = append(flags, lists.Filter(slices.Sorted(maps.Keys(switches)), func(name string) bool { return switches[name] })...)
 	if r.Env, err = ship.ParseEdits("env", env); err != nil {
 		return r, nil, err
@@ -279,7 +281,8 @@ func (s *Server) refuseComposeService(ctx context.Context, c *client.Client, nam
 }
 
 func (s *Server) composeServiceError(name, project string) error {
-	return usererr.Errorf(api.ExitNotAllowed, "%s is a service of the compose project %s, and a ship would drop its volumes and settings; nothing was changed", name, project).
+	return usererr.Errorf(api.ExitNotAllowed, "%s is a service of the compose project %s, and a ship would drop its volumes and settings; nothing was changed",
+		name, project).
 		Hint("change the compose file; in its folder, the person can run: %s", s.command("up", "-d"))
 }
 

@@ -70,7 +70,9 @@ type input[In any] interface {
 }
 
 // newTool gives run what all tools share: a time limit, progress, consent and the form of the result.
-func newTool[In any, P input[In]](s *Server, name string, e effect, needs func(client.Rights) bool, description string, run func(context.Context, In) (outcome, error)) tool {
+func newTool[In any, P input[In]](
+	s *Server, name string, e effect, needs func(client.Rights) bool, description string, run func(context.Context, In) (outcome, error),
+) tool {
 	usual, schema := changeTimeout, schemaOf[In]()
 	if e == reads {
 		usual = readTimeout

@@ -43,7 +43,8 @@ func (s *server) installTools(ctx context.Context, r *request) error {
 		cmd := exec.CommandContext(ctx, "/bin/sh", "-c", installScript, "install", need[1], filepath.Join(s.cache.dir, "tools"))
 		cmd.Stdout, cmd.Stderr = noteWriter{s}, &out
 		if err := cmd.Run(); err != nil {
-			return fmt.Errorf("the builder cannot get %s from Debian's archive, which its node must be able to reach: %w\n%s", need[1], err, bytes.TrimSpace(out.Bytes()))
+			return fmt.Errorf("the builder cannot get %s from Debian's archive, which its node must be able to reach: %w\n%s",
+				need[1], err, bytes.TrimSpace(out.Bytes()))
 		}
 	}
 	return nil

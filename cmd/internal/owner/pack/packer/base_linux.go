@@ -36,7 +36,8 @@ func (p *Packer) buildBase(ctx context.Context, o BaseRequest, arch string) (id 
 	task := progress.Start(ctx, KindBase, "building base "+o.Name)
 	defer task.Done()
 	options := base.Options{
-		Name: o.Name, Suite: o.Suite, Arch: arch, Mirror: o.Mirror, SecurityMirror: o.SecurityMirror, WorkDir: cache, Store: p.Store, Key: key, Out: progress.Output(ctx, KindBase),
+		Name: o.Name, Suite: o.Suite, Arch: arch, Mirror: o.Mirror, SecurityMirror: o.SecurityMirror,
+		WorkDir: cache, Store: p.Store, Key: key, Out: progress.Output(ctx, KindBase),
 	}
 	if o.Confidential {
 		id, _, err = base.BuildConfidential(ctx, options, base.Confidential{Parent: parentID, Source: p.Store, Agent: o.Agent, PartsDir: o.Assembled})

@@ -121,7 +121,8 @@ func (p *Packer) findConfidentialBase(ctx context.Context, root *rootnode.Root) 
 		flags = []string{"--name", root.Base.String()}
 	}
 	why, _, _ := p.Swarm.Explain(err)
-	e := usererr.Errorf(api.ExitNotFound, "%s needs the base %s, which could not be fetched: %s", root.Name, name, why).Hint("to build it: {form base build --confidential %s}", flags)
+	e := usererr.Errorf(api.ExitNotFound, "%s needs the base %s, which could not be fetched: %s", root.Name, name, why).
+		Hint("to build it: {form base build --confidential %s}", flags)
 	if errors.Is(rerr, errOtherParent) {
 		e.Hint("or switch to the released base, which has such a sibling, and build again: {form base import default --from-release}")
 	}
@@ -147,7 +148,8 @@ func CheckVerityRoots(ctx context.Context, s *store.Store, images []rootnode.Ent
 		if root, err := computeVerity(ctx, s, image); err != nil {
 			return nil, err
 		} else if !bytes.Equal(root, image.Verity) {
-			return &RebuildFailure{Text: fmt.Sprintf("the dm-verity root of the %s %s belongs to another image, so a guest would run other files", image.Kind, image.Root)}, nil
+			return &RebuildFailure{Text: fmt.Sprintf("the dm-verity root of the %s %s belongs to another image, so a guest would run other files",
+				image.Kind, image.Root)}, nil
 		}
 	}
 	return nil, nil

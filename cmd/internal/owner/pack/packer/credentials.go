@@ -40,7 +40,8 @@ func (p *Packer) refuseCredentials(ctx context.Context, dir string, find func(bu
 	if more := len(found.Files) - maxShown; more > 0 {
 		shown += fmt.Sprintf(" and %d more", more)
 	}
-	return usererr.Errorf(api.ExitUsage, "COPY would put credentials into the pack, from files in %s that git does not track: %s; nothing was changed", dir, shown).
+	return usererr.Errorf(api.ExitUsage, "COPY would put credentials into the pack, from files in %s that git does not track: %s; nothing was changed",
+		dir, shown).
 		Hint("list them in %s", found.IgnoreFile).
 		Hint("give the app their values with --env-file or --secret, or with env_file or secrets in a compose file").
 		Hint("to pack a file all the same, name it in a COPY of its own")
@@ -50,13 +51,15 @@ func (p *Packer) refuseCredentials(ctx context.Context, dir string, find func(bu
 func WarnCredentials(ctx context.Context, root *rootnode.Root) {
 	for _, u := range root.Run.Users {
 		if u.PasswordHash != "" {
-			progress.Warn(ctx, KindCredentials, "the pack contains a password hash (user %s), and everybody who gets the pack can read it\nhint: remove passwd: from USER, and log in with an SSH key instead", u.Name)
+			progress.Warn(ctx, KindCredentials, "the pack contains a password hash (user %s), and everybody who gets the pack can read it\n"+
+				"hint: remove passwd: from USER, and log in with an SSH key instead", u.Name)
 			break
 		}
 	}
 	for _, e := range root.Run.Env {
 		if isCredentialName(e.Key) && e.Value != "" {
-			progress.Warn(ctx, KindCredentials, "ENV %s looks like a credential, and everybody who gets the pack can read it\nhint: remove it, and set it as a secret instead: {form ship --secret-env %s}", e.Key, e.Key)
+			progress.Warn(ctx, KindCredentials, "ENV %s looks like a credential, and everybody who gets the pack can read it\n"+
+				"hint: remove it, and set it as a secret instead: {form ship --secret-env %s}", e.Key, e.Key)
 		}
 	}
 }

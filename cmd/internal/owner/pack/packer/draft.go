@@ -232,7 +232,8 @@ func (p *Packer) runBuild(ctx context.Context, in buildInput) (cid.Cid, error) {
 		base, err = p.findCurrentBase(ctx, in.file.Confidential != "")
 		debian12, _ := p.Store.Resolve(formfile.BaseFor(formfile.DefaultFrom, p.arch()))
 		if err == nil && base == debian12 && from == in.file.From && in.file.Confidential == "" {
-			progress.Note(ctx, KindBase, "the server gets Debian 12, because no base of Debian 13 is available\nhint: to make one for later servers: {form base build --name %s}", formfile.Debian13)
+			progress.Note(ctx, KindBase, "the server gets Debian 12, because no base of Debian 13 is available\n"+
+				"hint: to make one for later servers: {form base build --name %s}", formfile.Debian13)
 		}
 	} else {
 		base, err = p.EnsureBase(ctx, from)
@@ -297,7 +298,8 @@ func (d Draft) DependsOnPresent() bool { return d.isRepeatable || len(d.unsetArg
 func (d Draft) CheckArgs(present *rootnode.Root) error {
 	for name := range strings.FieldsSeq(Label(present.Run, argsLabel)) {
 		if slices.Contains(d.unsetArgs, name) {
-			return usererr.Errorf(api.ExitUsage, "--build-arg %s: the variable is not set here, and %s was built with a value that is stored nowhere; nothing was changed", name, present.Name).
+			return usererr.Errorf(api.ExitUsage,
+				"--build-arg %s: the variable is not set here, and %s was built with a value that is stored nowhere; nothing was changed", name, present.Name).
 				Hint("export %s, or omit the flag to use the Dockerfile's default", name)
 		}
 	}

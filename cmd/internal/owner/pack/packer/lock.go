@@ -74,7 +74,8 @@ func (in buildInput) updateLock(ctx context.Context, old, next *lockfile.Lock) {
 	}
 	for _, install := range next.Installs {
 		if days := int(time.Since(install.Resolved).Hours() / 24); days >= oldLockDays {
-			progress.Warn(ctx, KindLock, "the packages of INSTALL were chosen %d days ago, and may lack security fixes\nhint: to take the newest ones, add --no-cache", days)
+			progress.Warn(ctx, KindLock,
+				"the packages of INSTALL were chosen %d days ago, and may lack security fixes\nhint: to take the newest ones, add --no-cache", days)
 			return
 		}
 	}

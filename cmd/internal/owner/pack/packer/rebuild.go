@@ -179,7 +179,9 @@ func Rebuild(ctx context.Context, s *store.Store, id cid.Cid, r RebuildRequest) 
 func refuseRebuild(pack *rootnode.Root) *RebuildFailure {
 	switch {
 	case pack.Parent != nil:
-		return &RebuildFailure{Text: "the pack was committed from a running VM, so no source builds it", Hint: "the pack that it started from is " + pack.Parent.String()}
+		return &RebuildFailure{
+			Text: "the pack was committed from a running VM, so no source builds it", Hint: "the pack that it started from is " + pack.Parent.String(),
+		}
 	case len(pack.Run.Services) > 0:
 		return &RebuildFailure{Text: "the pack contains several services of a compose file, and such packs cannot be rebuilt"}
 	}

@@ -288,13 +288,15 @@ func readFormfileText(file string) ([]byte, error) {
 // CheckImageName fails unless name, as a Request's Source, means no file or folder of this machine.
 func CheckImageName(name string) error {
 	if _, err := reference.ParseNormalizedNamed(name); err != nil {
-		return usererr.Errorf(api.ExitUsage, "%.200q is not the name of an image in a registry", name).Hint("an image name looks like nginx:1.27 or ghcr.io/acme/web:1.0")
+		return usererr.Errorf(api.ExitUsage, "%.200q is not the name of an image in a registry", name).
+			Hint("an image name looks like nginx:1.27 or ghcr.io/acme/web:1.0")
 	}
 	untagged, _ := image.SplitTag(name)
 	info, err := os.Lstat(untagged)
 	mayBeArchive := err == nil && !info.IsDir() && !formfile.IsOfficialImage(untagged)
 	if _, err := os.Lstat(name); err == nil || mayBeArchive || isTaggedFile(name) {
-		return usererr.Errorf(api.ExitUsage, "%s is also the name of a file or a folder", name).Hint("name the image with its registry, as in docker.io/library/nginx:1.27")
+		return usererr.Errorf(api.ExitUsage, "%s is also the name of a file or a folder", name).
+			Hint("name the image with its registry, as in docker.io/library/nginx:1.27")
 	}
 	return nil
 }

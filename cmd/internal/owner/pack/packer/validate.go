@@ -54,7 +54,8 @@ func validateSource(src packSource) ([]*formfile.Warning, error) {
 	case sourceDockerfile:
 		return nil, checkDockerfile(src.name)
 	case sourceArchive:
-		return nil, usererr.Errorf(api.ExitUsage, "%s is an image, and has no text to validate", src.name).Hint("importing an image checks it: {form pack build %s}", src.name)
+		return nil, usererr.Errorf(api.ExitUsage, "%s is an image, and has no text to validate", src.name).
+			Hint("importing an image checks it: {form pack build %s}", src.name)
 	}
 	text, err := readFormfileText(src.name)
 	if err != nil {

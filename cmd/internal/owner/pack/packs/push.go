@@ -96,7 +96,8 @@ func pushToNode(ctx context.Context, c *client.Client, peer *api.Client, node st
 		progress.Note(ctx, client.KindSend, "peer %s already has the %s", c.NodeName(ctx, node), kind)
 		return nil
 	}
-	progress.Note(ctx, client.KindSend, "peer %s has the %s: %s, of which %s was transferred", c.NodeName(ctx, node), kind, phrase.Bytes(uint64(last.Total)), phrase.Bytes(uint64(max(last.Moved, 0))))
+	progress.Note(ctx, client.KindSend, "peer %s has the %s: %s, of which %s was transferred",
+		c.NodeName(ctx, node), kind, phrase.Bytes(uint64(last.Total)), phrase.Bytes(uint64(max(last.Moved, 0))))
 	return nil
 }
 
@@ -108,7 +109,8 @@ func WarnNoHost(ctx context.Context, c *client.Client) {
 	case err != nil:
 		progress.Warn(ctx, client.KindSend, "could not check whether a node accepts the instances of members: %v", err)
 	case len(hosting.AcceptingNodes(nodes, appspec.Spec{}, stmt.Key{})) == 0:
-		progress.Warn(ctx, client.KindSend, "no node accepts the instances of members yet, so this owner cannot ship; on a node that should run them, %s, then run: %s",
+		progress.Warn(ctx, client.KindSend,
+			"no node accepts the instances of members yet, so this owner cannot ship; on a node that should run them, %s, then run: %s",
 			hosting.AcceptMembers, hosting.RestartFormd)
 	}
 }

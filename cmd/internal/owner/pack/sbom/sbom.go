@@ -47,7 +47,8 @@ func Describe(ctx context.Context, s *store.Store, id cid.Cid, service string) (
 	} else if service != "" {
 		return nil, usererr.Errorf(api.ExitNotFound, "%s has no service %q", pack.Name, service).Hint("services that share its VM: %s", cmp.Or(services, "none"))
 	} else if services != "" {
-		progress.Note(ctx, "sbom", "this bill mixes the services %s, but a scanner judges only one system\nhint: for each of them: {form pack sbom %s --service NAME}", services, id)
+		progress.Note(ctx, "sbom", "this bill mixes the services %s, but a scanner judges only one system\n"+
+			"hint: for each of them: {form pack sbom %s --service NAME}", services, id)
 	}
 	found := map[string]cdx.Component{} // by reference; services may share packages
 	for _, layers := range listRoots(pack, base) {

@@ -66,7 +66,8 @@ func collectChain(ctx context.Context, c *client.Client, i api.Instance) (*chain
 	}
 	id, err := appspec.ParseDocID(i.ID)
 	if err != nil || self.Network.NetworkID() != network {
-		return nil, usererr.Errorf(api.ExitNotAllowed, "the peer's answers do not fit network %s", network.Short()).Hint("do not trust this peer; choose another with --peer")
+		return nil, usererr.Errorf(api.ExitNotAllowed, "the peer's answers do not fit network %s", network.Short()).
+			Hint("do not trust this peer; choose another with --peer")
 	}
 	raws, err := c.API().MeshStatements(ctx, i.Owner)
 	if err != nil {
@@ -86,7 +87,8 @@ func collectChain(ctx context.Context, c *client.Client, i api.Instance) (*chain
 	statements := state.ChainStatements(id, isAlive)
 	collected := &chain.Chain{Name: self.Network.Name, Root: self.Network.Root, Settings: self.Network.Settings(), Instance: i.ID, Statements: statements}
 	if spec, _ := state.View().Instance(i.ID); spec.IsConfidential() {
-		collectEvidence(ctx, c, collected, spec.Pack, slices.DeleteFunc(slices.Clone(state.View().Claims(i.ID)), func(claim crdt.Claim) bool { return !isAlive(claim) }))
+		collectEvidence(ctx, c, collected, spec.Pack,
+			slices.DeleteFunc(slices.Clone(state.View().Claims(i.ID)), func(claim crdt.Claim) bool { return !isAlive(claim) }))
 	}
 	return collected, ctx.Err()
 }
@@ -130,7 +132,8 @@ func collectEvidence(ctx context.Context, c *client.Client, into *chain.Chain, p
 // It restarts nothing.
 func (v Verifier) Publish(ctx context.Context, target string, public bool) (isConfidential bool, err error) {
 	if isPath(target) {
-		return false, usererr.Errorf(api.ExitUsage, "only the chain of an instance can be published, and %s is none", target).Hint("to list your instances: {form ls}")
+		return false, usererr.Errorf(api.ExitUsage, "only the chain of an instance can be published, and %s is none", target).
+			Hint("to list your instances: {form ls}")
 	}
 	c, i, err := v.findInstance(ctx, target)
 	if err != nil {
@@ -145,7 +148,8 @@ func (v Verifier) Publish(ctx context.Context, target string, public bool) (isCo
 	}
 	spec, _ := client.FindSpec(au, i.ID)
 	if _, hasSite := reach.SitePort(&spec); public && !hasSite && len(reach.DomainPorts(&spec)) == 0 {
-		return false, usererr.Errorf(api.ExitUsage, "%s has no public site that could serve its chain", i.Name).Hint("write it to a file instead: {form verify %s --export %[1]s.chain}", i.Name)
+		return false, usererr.Errorf(api.ExitUsage, "%s has no public site that could serve its chain", i.Name).
+			Hint("write it to a file instead: {form verify %s --export %[1]s.chain}", i.Name)
 	}
 	raws, err := au.Set(i.ID, func(s *appspec.Spec) { s.PublicChain = public })
 	if err != nil {

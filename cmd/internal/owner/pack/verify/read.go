@@ -35,7 +35,8 @@ func openFile(path string) (*os.File, error) {
 	info, err := os.Stat(path)
 	switch {
 	case errors.Is(err, fs.ErrNotExist):
-		return nil, usererr.Errorf(api.ExitNotFound, "there is no file %s", path).Hint("name a file, a URL with https://, a CID, or an instance without a replica's number")
+		return nil, usererr.Errorf(api.ExitNotFound, "there is no file %s", path).
+			Hint("name a file, a URL with https://, a CID, or an instance without a replica's number")
 	case err != nil:
 		return nil, err
 	case !info.Mode().IsRegular():
@@ -116,7 +117,8 @@ func (v Verifier) fetchChain(ctx context.Context, address string) (data []byte, 
 	via = via.Clone()
 	via.TLSClientConfig = &tls.Config{InsecureSkipVerify: true}
 	var again error
-	data, from.SiteKey, again = downloadChain(ctx, &http.Client{Transport: via, CheckRedirect: func(*http.Request, []*http.Request) error { return http.ErrUseLastResponse }}, u, hint)
+	data, from.SiteKey, again = downloadChain(ctx,
+		&http.Client{Transport: via, CheckRedirect: func(*http.Request, []*http.Request) error { return http.ErrUseLastResponse }}, u, hint)
 	if missing, ok := errors.AsType[*usererr.Error](again); ok && missing.Code == api.ExitNotFound && last == u {
 		return nil, from, missing.Hint("the site's certificate %s; that matters only if the site is not confidential", describeDistrust(refusal))
 	}
@@ -159,7 +161,8 @@ func downloadChain(ctx context.Context, c *http.Client, u *url.URL, hint advice.
 	data, isChain, err := readChain(response.Body)
 	switch status := response.StatusCode; {
 	case status >= http.StatusInternalServerError:
-		return nil, nil, usererr.Errorf(api.ExitUnreachable, "%s answers %d %s", u.Redacted(), status, http.StatusText(status)).Hint("try again later").Hint("%s", hint)
+		return nil, nil, usererr.Errorf(api.ExitUnreachable, "%s answers %d %s", u.Redacted(), status, http.StatusText(status)).
+			Hint("try again later").Hint("%s", hint)
 	case err != nil:
 		return nil, nil, unreachable(err)
 	case status != http.StatusOK || !isChain:

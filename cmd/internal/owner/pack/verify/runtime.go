@@ -31,7 +31,9 @@ func (v Verifier) addRuntime(ctx context.Context, r *chain.Report, files *foundP
 	if b == nil || b.Runtime == nil {
 		return nil
 	}
-	r.Runtime = &chain.Runtime{Firmware: b.Firmware.SHA256, Kernel: b.Kernel.SHA256, Initramfs: b.Initrd.SHA256, Agent: b.Runtime.Agent, Packages: runtimePackages(b)}
+	r.Runtime = &chain.Runtime{
+		Firmware: b.Firmware.SHA256, Kernel: b.Kernel.SHA256, Initramfs: b.Initrd.SHA256, Agent: b.Runtime.Agent, Packages: runtimePackages(b),
+	}
 	r.Add(chain.KindInputs, chain.Unchecked, "the firmware has the SHA-256 %x, the kernel %x, and the initramfs %x; the base says that they come from %q",
 		[]byte(b.Firmware.SHA256), []byte(b.Kernel.SHA256), []byte(b.Initrd.SHA256), r.Runtime.Packages)
 	isOwn, agent := v.compareAgent(b.Runtime.Agent)
@@ -41,14 +43,16 @@ func (v Verifier) addRuntime(ctx context.Context, r *chain.Report, files *foundP
 		doubts = append(doubts, fmt.Sprintf("the kernel's command line is not that of this version: %q", b.Runtime.CommandLine))
 	}
 	if files == nil {
-		r.Add(chain.KindRuntime, chain.Unchecked, "only the base's author says what boots; to compare that with the files, add --from; by that word, %s", strings.Join(doubts, ", and "))
+		r.Add(chain.KindRuntime, chain.Unchecked, "only the base's author says what boots; to compare that with the files, add --from; by that word, %s",
+			strings.Join(doubts, ", and "))
 		return nil
 	}
 	isTrusted, err := v.isTrustedBoot(ctx, files.store, b)
 	if err != nil {
 		return err
 	} else if !isTrusted {
-		doubts = append(doubts, "the firmware, kernel, initramfs and modules are not those of a base that you trust; build one with form base build --confidential, or name one with --base")
+		doubts = append(doubts,
+			"the firmware, kernel, initramfs and modules are not those of a base that you trust; build one with form base build --confidential, or name one with --base")
 	}
 	lie, err := findRuntimeLie(ctx, files, b)
 	switch {
@@ -57,7 +61,8 @@ func (v Verifier) addRuntime(ctx context.Context, r *chain.Report, files *foundP
 	case lie != "":
 		r.Add(chain.KindRuntime, chain.Failed, "%s", lie)
 	case isOwn && isKnownLine && isTrusted:
-		r.Add(chain.KindRuntime, chain.OK, "the files have the measured hashes and dm-verity roots, the firmware, kernel, initramfs and modules are those of a base that you trust, the kernel's command line is that of this version, and %s", agent)
+		r.Add(chain.KindRuntime, chain.OK,
+			"the files have the measured hashes and dm-verity roots, the firmware, kernel, initramfs and modules are those of a base that you trust, the kernel's command line is that of this version, and %s", agent)
 	default:
 		r.Add(chain.KindRuntime, chain.Unchecked, "the files have the measured hashes and dm-verity roots; %s", strings.Join(doubts, ", and "))
 	}
@@ -126,7 +131,8 @@ func (v Verifier) isTrustedBoot(ctx context.Context, checked *store.Store, b *ro
 		})
 	}
 	if err == nil && v.Base != "" && len(trusted) == 0 {
-		err = usererr.Errorf(api.ExitNotFound, "--base: %.80q is neither the pack's base nor a base on this machine", v.Base).Hint("import it first: {form base import FILE.car}")
+		err = usererr.Errorf(api.ExitNotFound, "--base: %.80q is neither the pack's base nor a base on this machine", v.Base).
+			Hint("import it first: {form base import FILE.car}")
 	}
 	return slices.ContainsFunc(trusted, func(t *rootnode.Base) bool { return bootsAlike(t, b) }), err
 }

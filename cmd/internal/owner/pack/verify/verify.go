@@ -166,7 +166,8 @@ func (v Verifier) verifyOtherFile(ctx context.Context, r Request) (Result, error
 	case data == nil:
 		return v.verifyPackAt(ctx, r)
 	case r.From != "" || r.Rebuild.Source != "" || !r.Owner.IsZero():
-		return Result{}, usererr.Errorf(api.ExitUsage, "%s is the evidence of a processor, which names no owner and no pack", r.Target).Hint("leave out --owner, --from and --rebuild")
+		return Result{}, usererr.Errorf(api.ExitUsage, "%s is the evidence of a processor, which names no owner and no pack", r.Target).
+			Hint("leave out --owner, --from and --rebuild")
 	}
 	report, err := recorded.Check(data, time.Now())
 	if err != nil {
@@ -177,7 +178,8 @@ func (v Verifier) verifyOtherFile(ctx context.Context, r Request) (Result, error
 
 func (v Verifier) verifyPackAt(ctx context.Context, r Request) (Result, error) {
 	if r.From != "" {
-		return Result{}, usererr.Errorf(api.ExitUsage, "%s is a pack already, so --from has no use", r.Target).Hint("to check that it is a certain pack: {form verify CID --from %s}", r.Target)
+		return Result{}, usererr.Errorf(api.ExitUsage, "%s is a pack already, so --from has no use", r.Target).
+			Hint("to check that it is a certain pack: {form verify CID --from %s}", r.Target)
 	}
 	r.From = r.Target
 	return v.verifyPack(ctx, r, cid.Undef)

@@ -16,7 +16,9 @@ import (
 
 var (
 	// ownPaths exist in every VM too. hostPaths only make sense on a host, and hostFolders as a whole.
-	ownPaths    = []string{"/lib/modules", "/usr/src", "/dev/shm", "/dev/random", "/dev/urandom", "/dev/net/tun", "/sys/fs/cgroup", "/etc/ssl/certs", "/etc/machine-id"}
+	ownPaths = []string{
+		"/lib/modules", "/usr/src", "/dev/shm", "/dev/random", "/dev/urandom", "/dev/net/tun", "/sys/fs/cgroup", "/etc/ssl/certs", "/etc/machine-id",
+	}
 	hostPaths   = []string{"/", "/dev", "/proc", "/sys", "/run", "/var/run", "/var/lib/docker"}
 	hostFolders = []string{"/boot", "/etc", "/home", "/root", "/tmp", "/usr", "/var", "/var/lib", "/var/log"}
 

@@ -39,7 +39,8 @@ func (t *translator) translateImage(s *Service) {
 		s.Build = t.builds[builder.Name]
 	}
 	if s.Build == nil && (strings.HasPrefix(c.Image, ".") || strings.HasPrefix(c.Image, "/") || strings.HasPrefix(c.Image, "~")) {
-		t.addFinding(Refusal, s.key("image"), "%.200q is a path, and a compose file names only images in a registry; push the image, use build, or run the file with form ship", c.Image)
+		t.addFinding(Refusal, s.key("image"),
+			"%.200q is a path, and a compose file names only images in a registry; push the image, use build, or run the file with form ship", c.Image)
 	} else if _, err := name.ParseReference(c.Image); err != nil && s.Build == nil && c.Image != "" {
 		t.addFinding(Refusal, s.key("image"), "%.200q is not an image name such as node:22 or ghcr.io/owner/app:1.0", c.Image)
 	}

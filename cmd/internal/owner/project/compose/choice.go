@@ -106,7 +106,8 @@ func (p *Project) CompareWith(other string, packs map[string]*rootnode.Root, dom
 	t := p.loaded
 	report := func(level Level, why string) ([]Finding, error) {
 		return []Finding{t.sources.newFinding(level, key{"services"},
-			"the project %s is new and starts without data, and your project %s %s; to update that one, add -p %[2]s, and for a second one, add -p %[1]s", p.DockerName, other, why)}, nil
+			"the project %s is new and starts without data, and your project %s %s; to update that one, add -p %[2]s, and for a second one, add -p %[1]s",
+			p.DockerName, other, why)}, nil
 	}
 	isNamedByFolder := p.IsNamedByFolder()
 	alike, lostName := 0, false

@@ -210,7 +210,8 @@ func (t *translator) checkOverrides(s *Service) {
 		t.addFinding(Refusal, s.key(), "cannot compare its compose files: %v", err)
 	}
 	for _, name := range slices.Concat(d.Kept, d.Excluded) {
-		t.addFinding(Refusal, s.key(), "runs with settings from %s, which this command does not read; use -f %s -f %[1]s, or drop them with -f %[2]s alone", name, showPath(t.sources.first))
+		t.addFinding(Refusal, s.key(), "runs with settings from %s, which this command does not read; use -f %s -f %[1]s, or drop them with -f %[2]s alone",
+			name, showPath(t.sources.first))
 	}
 }
 

@@ -199,7 +199,8 @@ func (t *translator) inheritHome(s *Service, h *home, mounts []sourceMount) bool
 		case differs && h.isDormant:
 			return false
 		case differs && !m.readOnly:
-			t.addFinding(Refusal, m.at, "%s was a %s when the service wrote its data, and is a %s now; change it back, or run form up once without this mount to leave that data behind",
+			t.addFinding(Refusal, m.at,
+				"%s was a %s when the service wrote its data, and is a %s now; change it back, or run form up once without this mount to leave that data behind",
 				m.name, describeKind(h.file), describeKind(m.file))
 			fallthrough
 		case !differs:

@@ -77,7 +77,8 @@ func (c mountChange) isNewVolume(target string) bool {
 func (c mountChange) refuseMovedMounts() {
 	for _, h := range c.service.homes {
 		if h.movedFrom != "" && (!c.isNewVolume(h.movedTo) || slices.Contains(c.declared, h.movedFrom)) {
-			c.reportMount(Refusal, h.movedTo, "the data of %s is at %s in %s, and the service may not find it at %s; mount it there again, or at both paths for one form up",
+			c.reportMount(Refusal, h.movedTo,
+				"the data of %s is at %s in %s, and the service may not find it at %s; mount it there again, or at both paths for one form up",
 				h.name, h.movedFrom, c.service.Instance, h.movedTo)
 		}
 	}

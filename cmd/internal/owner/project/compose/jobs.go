@@ -44,7 +44,8 @@ func (t *translator) translateJobs(s *Service, value any) {
 			continue
 		}
 		if t.sources.anyScalar(at.with("command"), func(text string) bool { return strings.Contains(strings.ReplaceAll(text, "$$", ""), "$") }) {
-			t.addFinding(Refusal, at.with("command"), "a job's command is part of the pack, so it takes no value from your machine; set the variable in environment, and write $$NAME here")
+			t.addFinding(Refusal, at.with("command"),
+				"a job's command is part of the pack, so it takes no value from your machine; set the variable in environment, and write $$NAME here")
 		}
 		if s.Job {
 			t.addFinding(Refusal, at, "another service waits for this one to complete, so it would not be there to run the job")

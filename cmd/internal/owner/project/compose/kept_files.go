@@ -120,7 +120,8 @@ func (t *translator) reportDifference(at key, m checkout.Mount, d checkout.Diffe
 }
 
 func (t *translator) refuseComparison(at key, local string, err error) {
-	t.addFinding(Refusal, at, "cannot compare %s with the deployed files: %v; try again, or delete all that this checkout lacks with --prune %[1]s", showPath(local), err)
+	t.addFinding(Refusal, at, "cannot compare %s with the deployed files: %v; try again, or delete all that this checkout lacks with --prune %[1]s",
+		showPath(local), err)
 }
 
 func (t *translator) refuseSealedFile(at key, local string) {

@@ -271,9 +271,11 @@ func (t *translator) recordVariables(s *Service) {
 			t.out.NeedsOwner = true
 			t.addFinding(Refusal, s.key(), "the variable %s is not set here, and this key cannot read its stored value; set it, or use the owner's key", name)
 		case t.lost[name] && t.differs[name]:
-			t.addFinding(Refusal, s.key(), "the variable %s is not set here, and the services have different values for it; choose one in .env (form secret get shows them)", name)
+			t.addFinding(Refusal, s.key(),
+				"the variable %s is not set here, and the services have different values for it; choose one in .env (form secret get shows them)", name)
 		case t.lost[name]:
-			t.addFinding(Refusal, s.key(), "the variable %s is not set here, and the deployed settings do not tell its value; set it in .env (form secret get shows them), or add --unset %[1]s", name)
+			t.addFinding(Refusal, s.key(),
+				"the variable %s is not set here, and the deployed settings do not tell its value; set it in .env (form secret get shows them), or add --unset %[1]s", name)
 		case !isSet:
 			s.inputs.Unset = append(s.inputs.Unset, name)
 		case !isSecret[name]:
@@ -354,7 +356,8 @@ func (t *translator) keepEnvFile(s *Service, f types.EnvFile, now checkout.EnvFi
 	}
 	if len(kept) > 0 {
 		s.inputs.EnvFiles[file] = slices.Sorted(slices.Values(slices.Concat(s.inputs.EnvFiles[file], kept)))
-		t.addFinding(Note, s.key("env_file").item(filepath.Base(f.Path)), "these variables are not in %s here, and keep their stored values: %s; to drop one, add --unset %s",
+		t.addFinding(Note, s.key("env_file").item(filepath.Base(f.Path)),
+			"these variables are not in %s here, and keep their stored values: %s; to drop one, add --unset %s",
 			showPath(f.Path), strings.Join(kept, ", "), kept[0])
 	}
 	return !from.isSealed && (isRecorded || len(kept) > 0)

@@ -85,7 +85,8 @@ var keyRules = func() map[string]keyRule {
 	refuse(s, "pid net", "a service cannot see the processes of a host or of another service; remove the key")
 	refuse(s, "use_api_socket provider models credential_spec volume_driver", "needs Docker itself; remove the key")
 	refuse(s, "pre_start post_start", "only the hook pre_stop is supported; move the command into the entrypoint or into a service of its own")
-	refuse(s, "external_links", "no container of Docker can be reached; remove the key; to reach another project, share an external network with it, and use a full name, such as PROJECT-SERVICE.dev.formation.cloud")
+	refuse(s, "external_links",
+		"no container of Docker can be reached; remove the key; to reach another project, share an external network with it, and use a full name, such as PROJECT-SERVICE.dev.formation.cloud")
 	refuse(s, "dockerfile", "move it below build")
 	refuse(s, "volumes.image", "images cannot be mounted; use COPY --from in a Dockerfile")
 	refuse(s+".build", "entitlements privileged", "builds have no privileges; remove the key")

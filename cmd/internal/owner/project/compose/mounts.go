@@ -290,7 +290,8 @@ func countParts(value []byte) int {
 func (t *translator) storeSecret(s *Service, at key, source string, value []byte) {
 	names := run.SecretParts(source, countParts(value))
 	if len(s.Secrets)+len(names) > maxSecretFiles {
-		t.addFinding(Refusal, at, "a service has at most %d secret files, and a large one counts once for each 4 KiB; remove some, or name them in .formignore", maxSecretFiles)
+		t.addFinding(Refusal, at, "a service has at most %d secret files, and a large one counts once for each 4 KiB; remove some, or name them in .formignore",
+			maxSecretFiles)
 		return
 	}
 	for n, name := range names {

@@ -138,7 +138,8 @@ func parsePort(text string) int {
 
 func (t *translator) translatePorts(s *Service) {
 	if len(s.config.Ports) > formfile.MaxExpose {
-		t.addFinding(Refusal, s.key("ports"), "%d ports; list at most %d, as services reach each other's ports without this key", len(s.config.Ports), formfile.MaxExpose)
+		t.addFinding(Refusal, s.key("ports"), "%d ports; list at most %d, as services reach each other's ports without this key",
+			len(s.config.Ports), formfile.MaxExpose)
 		return
 	}
 	for _, p := range s.config.Ports {
@@ -152,7 +153,8 @@ func (t *translator) translatePorts(s *Service) {
 		case p.Protocol == "udp": // see translatePublic
 			s.udpPorts = append(s.udpPorts, port)
 		case p.Protocol != "tcp":
-			t.addFinding(Warning, s.key("ports").item(identifyItem(p)+"/"+p.Protocol), "%d/%s is not forwarded to this machine; other services reach it", p.Target, p.Protocol)
+			t.addFinding(Warning, s.key("ports").item(identifyItem(p)+"/"+p.Protocol), "%d/%s is not forwarded to this machine; other services reach it",
+				p.Target, p.Protocol)
 		case slices.Contains(s.Ports, port): // once for IPv4, once for IPv6
 		case taken && port.Local != 0:
 			t.addFinding(Refusal, at, "%s already uses the local port %d; choose another", other, port.Local)

@@ -35,7 +35,8 @@ func (t *translator) translateNetworks(s *Service, added any) {
 	for _, entry := range list {
 		name, isText := entry.(string)
 		if !isText || name == "none" || name == "project" {
-			t.addFinding(Refusal, s.key(extension, "networks"), "%.80q is no network to share; use default, project:NAME, or the name that another instance has after --network", fmt.Sprint(entry))
+			t.addFinding(Refusal, s.key(extension, "networks"),
+				"%.80q is no network to share; use default, project:NAME, or the name that another instance has after --network", fmt.Sprint(entry))
 		}
 		s.networks = append(s.networks, name)
 	}

@@ -331,7 +331,8 @@ func (t *translator) translateProjectExtension() {
 }
 
 func (t *translator) translateExtension(s *Service) {
-	values := t.readExtension(s.key(), s.config.Extensions, "public", "domain", "disk", "ephemeral", "jobs", "replicate", "sleep", "egress", "isolated", "lifetime", "networks")
+	values := t.readExtension(s.key(), s.config.Extensions, "public", "domain", "disk",
+		"ephemeral", "jobs", "replicate", "sleep", "egress", "isolated", "lifetime", "networks")
 	t.translateNetworks(s, values["networks"])
 	t.translateFence(s, values)
 	if value, isGiven := values["sleep"]; isGiven {

@@ -404,7 +404,8 @@ func (t *translator) describeSharedVM(vm *SharedVM) {
 	case len(names) > run.MaxServices:
 		t.addFinding(Refusal, at, "%s need one VM, which runs at most %d services; share fewer volumes", strings.Join(names, ", "), run.MaxServices)
 	case len(names) > 1:
-		t.addFinding(Note, at, "%s share data or a network, so they run in one VM, and a change to one restarts all", strings.Join(slices.Sorted(slices.Values(names)), ", "))
+		t.addFinding(Note, at, "%s share data or a network, so they run in one VM, and a change to one restarts all",
+			strings.Join(slices.Sorted(slices.Values(names)), ", "))
 	}
 	for _, old := range vm.previous.Services {
 		if _, selected := t.project.Services[old.Name]; !selected && !slices.Contains(names, old.Name) {

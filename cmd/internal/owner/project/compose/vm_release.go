@@ -136,7 +136,8 @@ func (s *Service) Combine(parts []Part) (*Release, *image.Image, error) {
 	r.divideStopTime()
 	shown := strings.Join(names, ", ")
 	if len(img.Layers) > maxSharedLayers {
-		return nil, nil, fmt.Errorf("%s need one VM, and their images have %d layers; a VM has at most %d, so build one image with fewer", shown, len(img.Layers), maxSharedLayers)
+		return nil, nil, fmt.Errorf("%s need one VM, and their images have %d layers; a VM has at most %d, so build one image with fewer",
+			shown, len(img.Layers), maxSharedLayers)
 	}
 	img.Name = fmt.Sprintf("%.400s", "services "+shown)
 	r.Run.Image = img.Name

@@ -40,7 +40,8 @@ func checkService(ctx context.Context, p *compose.Project, s *compose.Service) (
 		img = &image.Image{Name: "unknown"}
 		img.Config.Cmd = []string{"/program"}
 		if _, err := s.NewRelease(img); errors.Is(err, compose.ErrNoPublicPort) {
-			findings = append(findings, s.Finding(compose.Note, "ports", "none is listed, so the image's first EXPOSE becomes public; form up fails if the image has none"))
+			findings = append(findings,
+				s.Finding(compose.Note, "ports", "none is listed, so the image's first EXPOSE becomes public; form up fails if the image has none"))
 		}
 		img.Config.ExposedPorts = map[string]struct{}{"80/tcp": {}}
 	}

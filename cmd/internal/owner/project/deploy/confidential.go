@@ -47,7 +47,8 @@ func (d *Plan) chooseConfidential(s *service) (string, error) {
 	if root := cmp.Or(d.packs[s.Instance], d.packs[model.Name]); root != nil {
 		return root.Run.Confidential, nil
 	}
-	return "", usererr.Errorf(api.ExitUnreachable, "the pack of %s cannot be read, so nobody can tell whether it is %s; nothing was changed", model.Name, run.ConfidentialLocked).
+	return "", usererr.Errorf(api.ExitUnreachable, "the pack of %s cannot be read, so nobody can tell whether it is %s; nothing was changed",
+		model.Name, run.ConfidentialLocked).
 		Hint("add --confidential or --confidential=%s", run.ConfidentialLocked)
 }
 

@@ -144,7 +144,8 @@ func (d *Plan) reportConflictsOf(ctx context.Context, s *service, instance, memb
 		if err != nil {
 			progress.Warn(ctx, KindConflict, "cannot ask %s for conflicts in its mounts: %v\nhint: its log names them: {form logs %[1]s}", name, err)
 		} else if len(lines) > 0 {
-			progress.Warn(ctx, KindConflict, "%s: %s\nhint: to settle a conflict, delete the other version, or copy it over the file, with {form exec %[1]s}", name, strings.Join(lines, "\n"))
+			progress.Warn(ctx, KindConflict, "%s: %s\nhint: to settle a conflict, delete the other version, or copy it over the file, with {form exec %[1]s}",
+				name, strings.Join(lines, "\n"))
 		}
 	}
 }

@@ -59,7 +59,8 @@ func LoadNames(ctx context.Context, o compose.Options) (p *compose.Project, whol
 }
 
 func warnOrphan(ctx context.Context, i projectInstance) {
-	progress.Warn(ctx, KindOrphan, "service %s is no longer in the file, but its instance %s remains\nhint: to take it down, add --remove-orphans", i.service, i.Name)
+	progress.Warn(ctx, KindOrphan, "service %s is no longer in the file, but its instance %s remains\nhint: to take it down, add --remove-orphans",
+		i.service, i.Name)
 }
 
 // PlanDown finds the instances of a project. It changes nothing.

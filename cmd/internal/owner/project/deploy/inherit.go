@@ -111,7 +111,9 @@ func (d *Plan) completeProject(ctx context.Context, au *crdt.Author) (p *compose
 
 // readDeleted returns compose.Deployed.Deleted, and adds the secrets and layers of those instances. form down deletes
 // the instances without data, whose variables may be the keys to the data of others.
-func (d *Plan) readDeleted(ctx context.Context, au *crdt.Author, secrets map[string]map[string][]byte, layers map[string][]string) (map[string]*rootnode.Root, error) {
+func (d *Plan) readDeleted(
+	ctx context.Context, au *crdt.Author, secrets map[string]map[string][]byte, layers map[string][]string,
+) (map[string]*rootnode.Root, error) {
 	p, packs := d.request.Project, map[string]*rootnode.Root{}
 	if key, err := d.client.Key(); err != nil || stmt.KeyOf(key) != au.Owner() {
 		return nil, err

@@ -20,7 +20,8 @@ func refuseNamesake(ctx context.Context, c *client.Client, p *compose.Project, p
 		return origin, err
 	}
 	refuse := func(from string) error {
-		return usererr.Errorf(api.ExitUsage, "the project %s came from %s, and the folder %s seems to have another one; nothing was changed", p.DockerName, from, p.Folder).
+		return usererr.Errorf(api.ExitUsage, "the project %s came from %s, and the folder %s seems to have another one; nothing was changed",
+			p.DockerName, from, p.Folder).
 			Hint("for a second project, add another name, such as -p %s-2, or set name: in the file", p.DockerName).
 			Hint("to %s, add -p %s", action, p.DockerName)
 	}

@@ -351,7 +351,8 @@ func (d *Plan) beginRename(ctx context.Context, s *service, o origin) error {
 	switch {
 	case s.isReopened:
 	case o.from.ID != s.id && o.from.hasFiles():
-		progress.Note(ctx, ship.KindInherited, "%s takes the place of the service %s, but starts without its data, which stays with the instance %s", o.member.Name, o.was, o.from.Name)
+		progress.Note(ctx, ship.KindInherited, "%s takes the place of the service %s, but starts without its data, which stays with the instance %s",
+			o.member.Name, o.was, o.from.Name)
 	default:
 		progress.Note(ctx, ship.KindInherited, "%s takes the place of the service %s", o.member.Name, o.was)
 	}
@@ -385,7 +386,8 @@ func (d *Plan) resumeRename(s *service, m *compose.Service) {
 func (d *Plan) inherit(ctx context.Context, s *service, o origin) error {
 	added := d.listAddedSecrets(o)
 	if o.member.Instance != s.Instance && len(added) > 0 {
-		return usererr.Errorf(api.ExitUsage, "%s would run in the VM of %s, where it gets only the secrets of the compose file, and not %s; nothing was changed", o.member.Name, s.Instance, strings.Join(added, ", ")).
+		return usererr.Errorf(api.ExitUsage, "%s would run in the VM of %s, where it gets only the secrets of the compose file, and not %s; nothing was changed",
+			o.member.Name, s.Instance, strings.Join(added, ", ")).
 			Hint("name each under secrets or environment in the file; to read a value: {form secret get %s %s}", o.from.Name, added[0]).
 			Hint("then remove each: {form secret rm %s %s}", o.from.Name, added[0])
 	}

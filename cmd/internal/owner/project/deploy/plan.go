@@ -194,7 +194,8 @@ func (r UpRequest) CheckSitePasswords() error {
 			return usererr.Errorf(api.ExitUsage, "--site-password: this command starts no service %q", name).
 				Hint("name one of these: %s", lists.Join(r.Project.Services, ", ", func(s *compose.Service) string { return s.Name }))
 		} else if own := instances[at].Name; own != name {
-			return usererr.Errorf(api.ExitUsage, "--site-password: %s runs in the VM of %s, whose services have one password", name, own).Hint("use --site-password %s=FILE", own)
+			return usererr.Errorf(api.ExitUsage, "--site-password: %s runs in the VM of %s, whose services have one password", name, own).
+				Hint("use --site-password %s=FILE", own)
 		}
 	}
 	return nil
@@ -288,7 +289,8 @@ func (d *Plan) matchInstances(ctx context.Context) error {
 	if d.present, err = findProject(ctx, d.client, d.packer.Store, mine, d.request.Project); err != nil {
 		return err
 	}
-	if d.origin, err = refuseNamesake(ctx, d.client, d.request.Project, d.present, "update that project from here, with its data, secrets and domains"); err != nil {
+	if d.origin, err = refuseNamesake(ctx, d.client, d.request.Project, d.present,
+		"update that project from here, with its data, secrets and domains"); err != nil {
 		return err
 	}
 	if err := readWritten(ctx, d.client, d.present); err != nil {
@@ -423,7 +425,11 @@ func (d *Plan) prepareService(ctx context.Context, s *service) ([]compose.Findin
 	d.closeInternal(s, r)
 	// The notes of a ship mention Formfiles and flags that a compose project does not have.
 	s.plan, err = ship.NewPlan(progress.WithObserver(ctx, func(e progress.Event) {
-		if slices.Contains([]progress.Kind{client.KindCommit, ship.KindJobs, client.KindCopies, client.KindQuota, client.KindHosts, client.KindConfidential, ship.KindInherited, ship.KindFence, ship.KindHiddenProgram, owndomain.Kind}, e.Kind) {
+		if slices.Contains([]progress.Kind{
+			client.KindCommit, ship.KindJobs, client.KindCopies, client.KindQuota, client.KindHosts,
+			client.KindConfidential, ship.KindInherited, ship.KindFence, ship.KindHiddenProgram, owndomain.Kind,
+		},
+			e.Kind) {
 			progress.Emit(ctx, e)
 		}
 	}), d.client, s.want)
@@ -473,7 +479,10 @@ func (d *Plan) makeShipRequest(s *service, r *compose.Release) (w ship.Request, 
 	if len(r.Run.Volumes) > 0 || r.Run.Replicate.IsOn() || s.old.Replicate != "" || !r.Run.IsEphemeral() {
 		w.Replicate = d.request.Replicate
 	}
-	w.Env = client.Edits{Set: map[string]string{appinfo.ProjectVariable: d.request.Project.DockerName, appinfo.ServiceVariable: s.Name}, Drop: []string{keepDiskVariable, guestwire.StoppedVariable}}
+	w.Env = client.Edits{
+		Set:  map[string]string{appinfo.ProjectVariable: d.request.Project.DockerName, appinfo.ServiceVariable: s.Name},
+		Drop: []string{keepDiskVariable, guestwire.StoppedVariable},
+	}
 	if err := cmp.Or(d.setGrant(s, &w), w.Check()); err != nil {
 		return w, err
 	}

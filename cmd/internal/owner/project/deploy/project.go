@@ -169,7 +169,8 @@ func findProject(ctx context.Context, c *client.Client, s *store.Store, mine []a
 			// An instance from form restore has the pack, but not the variables.
 			switch root, err := readPackOf(ctx, c, s, spec); {
 			case err != nil && p.Declares(spec.Name):
-				return nil, usererr.Errorf(api.ExitUnreachable, "the pack of %s tells whether it belongs to the project, and cannot be read; nothing was changed: %v", spec.Name, err).
+				return nil, usererr.Errorf(api.ExitUnreachable, "the pack of %s tells whether it belongs to the project, and cannot be read; nothing was changed: %v",
+					spec.Name, err).
 					Hint("start the node that runs it, and run the command again: {form status %s}", spec.Name)
 			case err != nil:
 				progress.Warn(ctx, KindService, "skipping %s, because its pack cannot be read: %v", spec.Name, err)
@@ -200,7 +201,8 @@ func (d *Plan) compareOtherProjects(ctx context.Context, mine []appspec.Spec, p 
 		found, err := d.compareProject(ctx, p, project, others[project])
 		all = append(all, found...)
 		if err != nil {
-			progress.Warn(ctx, KindService, "the project %s is new, and cannot be compared with your project %s: %v\nhint: to update that one, add -p %[2]s", p.DockerName, project, err)
+			progress.Warn(ctx, KindService, "the project %s is new, and cannot be compared with your project %s: %v\nhint: to update that one, add -p %[2]s",
+				p.DockerName, project, err)
 		}
 	}
 	return all

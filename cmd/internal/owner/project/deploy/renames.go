@@ -53,7 +53,8 @@ func (d *Plan) addRename(ctx context.Context, i projectInstance, s *compose.Serv
 		return err
 	}
 	d.newNames[i.ID] = s.Name
-	progress.Note(ctx, ship.KindInherited, "%s takes the place of the service %s, and keeps its data: the instance %s becomes %s", s.Name, i.service, i.Name, s.Instance)
+	progress.Note(ctx, ship.KindInherited, "%s takes the place of the service %s, and keeps its data: the instance %s becomes %s",
+		s.Name, i.service, i.Name, s.Instance)
 	return errRenamed
 }
 

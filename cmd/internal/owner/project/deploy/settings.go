@@ -62,7 +62,8 @@ func (d *Plan) keepSettings(ctx context.Context, s *service, o origin) error {
 		switch has, isSet := w.Env.ApplyTo(variables.Reveal(d.client, s.old.Spec).Env)[name]; {
 		case edit.IsReservedVariable(name):
 		case variable.IsSealed(from.Env[name]):
-			return usererr.Errorf(api.ExitNotAllowed, "a limited key cannot pass the variable %s of %s on to %s; nothing was changed", name, from.Name, s.Instance).Hint(client.UseOwnersKey)
+			return usererr.Errorf(api.ExitNotAllowed, "a limited key cannot pass the variable %s of %s on to %s; nothing was changed", name, from.Name, s.Instance).
+				Hint(client.UseOwnersKey)
 		case !isSet:
 			w.Env.Set[name], added = from.Env[name], append(added, name)
 		case has != from.Env[name]:

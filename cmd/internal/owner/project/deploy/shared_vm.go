@@ -118,7 +118,8 @@ func (d *Plan) combineMembers(ctx context.Context, s *service) (*compose.Release
 		}
 		if !hasCarriedOver(i) {
 			return nil, nil, []compose.Finding{s.Finding(compose.Refusal, "volumes", fmt.Sprintf(
-				"%s has written to its mounts under an earlier version of form; run form up once without the services that share them, and then with those", s.Instance))}, nil
+				"%s has written to its mounts under an earlier version of form; run form up once without the services that share them, and then with those",
+				s.Instance))}, nil
 		}
 	}
 	var parts []compose.Part

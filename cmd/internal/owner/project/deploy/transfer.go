@@ -149,7 +149,8 @@ func (t *transfer) moveJobs() error {
 		has, isTaken := variables.Reveal(t.client, *t.target).Jobs[newName]
 		has.Added = j.Added
 		if isTaken && !has.Equal(j) || !stmt.IsLabel(newName) {
-			return t.refuse("the job "+name, "the name "+newName+" is taken or too long").Hint("add it under another name, and run: {form jobs rm %s %s}", t.source.Name, name)
+			return t.refuse("the job "+name, "the name "+newName+" is taken or too long").
+				Hint("add it under another name, and run: {form jobs rm %s %s}", t.source.Name, name)
 		}
 		jobs := map[string]appspec.Job{newName: j}
 		for otherName, other := range t.target.Jobs {

@@ -133,7 +133,8 @@ func (d *Plan) awaitService(ctx context.Context, s *service) error {
 			return false, d.describeFailure(ctx, i, p.crash).Hint("run {form up} to try again")
 		case p.completed || p.ready && !s.Job:
 			if firstCrash != "" {
-				progress.Warn(ctx, KindCrash, "%s failed at first and was restarted, so its set-up may be incomplete: %s\nhint: %s", s.Name, firstCrash, d.client.LogHint(i))
+				progress.Warn(ctx, KindCrash, "%s failed at first and was restarted, so its set-up may be incomplete: %s\nhint: %s",
+					s.Name, firstCrash, d.client.LogHint(i))
 			}
 			if err := sites.Announce(ctx, d.client, i); err != nil {
 				progress.Warn(ctx, KindService, "could not read the public URLs of %s: %v", s.Name, err)

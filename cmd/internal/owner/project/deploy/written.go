@@ -56,7 +56,8 @@ func (d *Plan) refuseLeavingFiles(s *service) error {
 		from := d.present[at]
 		wasShared := from.Env[names.ServicesVariable] != ""
 		if from.written == codes.WrittenData && (from.ID != s.id || wasShared != (s.SharedVM() != nil)) {
-			return usererr.Errorf(api.ExitFailed, "%s changes the VM in which it runs, and %s has data outside its volumes, which would stay behind; nothing was changed", m.Name, from.Name).
+			return usererr.Errorf(api.ExitFailed,
+				"%s changes the VM in which it runs, and %s has data outside its volumes, which would stay behind; nothing was changed", m.Name, from.Name).
 				Hint("first mount a volume at the folder with that data, and run {form up}; the volume starts with the folder's files").
 				Hint("then give up the other files, which are set aside for a week: {form update %s --recreate}", from.Name).
 				Hint("or give them up for good: set ephemeral: true below x-formation of %s", m.Name)

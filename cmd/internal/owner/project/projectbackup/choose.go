@@ -82,7 +82,8 @@ func chooseForInstance(l backups.List, first backups.Listed, isNamed func(backup
 		one.KeepOnly(client.Ref{Slot: slot})
 		switch named := slices.DeleteFunc(slices.Clone(one.Backups), func(b backups.Listed) bool { return !isNamed(b) }); {
 		case len(named) > 1:
-			return ch, usererr.Errorf(api.ExitUsage, "--backup names %s and %s, which both belong to %s", named[0].ID, named[1].ID, named[0].Replica()).Hint("omit one of them")
+			return ch, usererr.Errorf(api.ExitUsage, "--backup names %s and %s, which both belong to %s", named[0].ID, named[1].ID, named[0].Replica()).
+				Hint("omit one of them")
 		case len(named) == 1:
 			ch.backups, ch.isNamed = append(ch.backups, named[0]), true
 		case len(one.Backups) == 0:
@@ -96,7 +97,8 @@ func chooseForInstance(l backups.List, first backups.Listed, isNamed func(backup
 		}
 	}
 	if len(ch.backups) == 0 {
-		return ch, usererr.Errorf(api.ExitFailed, "backup %s belongs to %s, which is no valid replica", first.ID, first.Replica()).Hint("delete it with {form backups rm}")
+		return ch, usererr.Errorf(api.ExitFailed, "backup %s belongs to %s, which is no valid replica", first.ID, first.Replica()).
+			Hint("delete it with {form backups rm}")
 	}
 	return ch, nil
 }
@@ -143,7 +145,8 @@ func requireDecided(all []choice, ids []string) error {
 	if len(undecided) == 0 {
 		return nil
 	}
-	return usererr.Errorf(api.ExitUsage, "%s started without the earlier data before the newest backups were made; nothing was changed", strings.Join(undecided, ", ")).
+	return usererr.Errorf(api.ExitUsage, "%s started without the earlier data before the newest backups were made; nothing was changed",
+		strings.Join(undecided, ", ")).
 		Hint("add --backup %s for the last backups of the earlier data", strings.Join(hidden, ",")).
 		Hint("or add --backup %s for the newest", strings.Join(newest, ","))
 }

@@ -148,7 +148,8 @@ func (p *RestorePlan) skipRestored(ctx context.Context) error {
 	for _, s := range restored {
 		if isUnfinished {
 			s.todo = nil
-			progress.Note(ctx, client.KindRestore, "%s was restored before, and keeps its present data\nhint: to replace that too, add --backup %s", s.name(), s.backups[0].ID)
+			progress.Note(ctx, client.KindRestore, "%s was restored before, and keeps its present data\nhint: to replace that too, add --backup %s",
+				s.name(), s.backups[0].ID)
 		}
 	}
 	return nil
@@ -177,7 +178,8 @@ func (p *RestorePlan) prepareService(ctx context.Context, s *service) (err error
 	}
 	for _, b := range s.todo {
 		if s.present.ID != "" && b.Manifest().HasData() && b.Slot >= s.present.Desired.Replicas {
-			return usererr.Errorf(api.ExitUsage, "%s has no replica %d for backup %s; nothing was changed", s.name(), b.Slot, b.ID).Hint("{form scale %s %d --separate-data}", s.name(), b.Manifest().Replicas)
+			return usererr.Errorf(api.ExitUsage, "%s has no replica %d for backup %s; nothing was changed", s.name(), b.Slot, b.ID).
+				Hint("{form scale %s %d --separate-data}", s.name(), b.Manifest().Replicas)
 		}
 		d, err := p.request.From.Download(ctx, b, p.c.PackStore())
 		if err != nil {

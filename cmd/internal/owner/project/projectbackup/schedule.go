@@ -71,7 +71,8 @@ func Load(ctx context.Context, c *client.Client, name string) (*Project, error) 
 		return nil, err
 	}
 	if len(specs) == 0 {
-		return nil, usererr.Errorf(api.ExitNotFound, "you have no instance of a project %.80q", name).Hint("give the name that its compose file has; to list your instances: {form ls}")
+		return nil, usererr.Errorf(api.ExitNotFound, "you have no instance of a project %.80q", name).
+			Hint("give the name that its compose file has; to list your instances: {form ls}")
 	}
 	p := &Project{c: c, name: name}
 	for _, s := range specs {
@@ -143,7 +144,8 @@ func (p *Project) Set(ctx context.Context, r backups.ScheduleRequest) (done []Sc
 // ListScheduled returns the instances that have a schedule, and warns about the others. It fails rather than return none.
 func (p *Project) ListScheduled(ctx context.Context) (list []api.Instance, err error) {
 	if !slices.ContainsFunc(p.members, member.hasSchedule) {
-		return nil, usererr.Errorf(api.ExitNotFound, "the project %s has no schedule of backups", p.name).Hint("to set one: {form backups set --project %s --to s3://BUCKET/PATH}", p.name)
+		return nil, usererr.Errorf(api.ExitNotFound, "the project %s has no schedule of backups", p.name).
+			Hint("to set one: {form backups set --project %s --to s3://BUCKET/PATH}", p.name)
 	}
 	for _, m := range p.members {
 		if m.hasSchedule() {
@@ -183,7 +185,8 @@ func Extend(ctx context.Context, c *client.Client, project string) error {
 		if !m.canBeBackedUp() {
 			delete(r.Project, m.Name)
 		} else if err := p.addMember(ctx, m, r); err != nil {
-			return usererr.Errorf(client.ExitCode(err), "%s is shipped, but lacks the project's schedule of backups: %w", m.Name, err).Hint("{form backups set --project %s}", project)
+			return usererr.Errorf(client.ExitCode(err), "%s is shipped, but lacks the project's schedule of backups: %w", m.Name, err).
+				Hint("{form backups set --project %s}", project)
 		}
 	}
 	for _, m := range p.members {

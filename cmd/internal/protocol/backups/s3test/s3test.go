@@ -44,7 +44,8 @@ func Start(t *testing.T) place.Address {
 	t.Cleanup(func() { os.RemoveAll(dir) })
 	a := place.Address{To: "s3://" + bucket, AccessKey: rand.Text(), SecretKey: rand.Text()}
 	must(os.WriteFile(filepath.Join(dir, "s3.json"), fmt.Appendf(nil,
-		`{"identities":[{"name":"test","credentials":[{"accessKey":%q,"secretKey":%q}],"actions":["Admin","Read","Write","List"]}]}`, a.AccessKey, a.SecretKey), 0o600))
+		`{"identities":[{"name":"test","credentials":[{"accessKey":%q,"secretKey":%q}],"actions":["Admin","Read","Write","List"]}]}`, a.AccessKey, a.SecretKey),
+		0o600))
 	args := []string{
 		"server", "-dir", dir, "-ip", "127.0.0.1", "-ip.bind", "127.0.0.1", "-master.telemetry=false", "-master.peers", "none",
 		"-master.volumeSizeLimitMB", "256", "-volume.max", "32", "-volume.minFreeSpace", "200MiB", "-filer.localSocket", filepath.Join(dir, "filer.sock"),
@@ -52,7 +53,9 @@ func Start(t *testing.T) place.Address {
 	}
 	var held []net.Listener // until all ports are chosen, so that they differ
 	var ports []string
-	for _, flag := range []string{"master.port", "master.port.grpc", "volume.port", "volume.port.grpc", "filer.port", "filer.port.grpc", "s3.port.grpc", "s3.port"} {
+	for _, flag := range []string{
+		"master.port", "master.port.grpc", "volume.port", "volume.port.grpc", "filer.port", "filer.port.grpc", "s3.port.grpc", "s3.port",
+	} {
 		l, err := net.Listen("tcp", "127.0.0.1:0")
 		must(err)
 		held, ports = append(held, l), append(ports, strings.TrimPrefix(l.Addr().String(), "127.0.0.1:"))
@@ -81,7 +84,9 @@ func Start(t *testing.T) place.Address {
 			t.Logf("the end of the S3 server's log:\n%s", text[max(0, len(text)-4000):])
 		}
 	})
-	client, err := minio.New(strings.TrimPrefix(a.Endpoint, "http://"), &minio.Options{Creds: credentials.NewStaticV4(a.AccessKey, a.SecretKey, ""), MaxRetries: 1})
+	client, err := minio.New(strings.TrimPrefix(a.Endpoint, "http://"), &minio.Options{
+		Creds: credentials.NewStaticV4(a.AccessKey, a.SecretKey, ""), MaxRetries: 1,
+	})
 	must(err)
 	testwait.UntilNil(t, 2*time.Minute, "the S3 server to store an object", func() error {
 		ctx, cancel := context.WithTimeout(t.Context(), 20*time.Second)

@@ -108,7 +108,9 @@ const entrySize = 2 + 2 + 4 + 4 + sha256.Size
 func blockCount(size int64) int64 { return (size + BlockSize - 1) / BlockSize }
 
 func (x *index) describe(id string) Backup {
-	b := Backup{ID: id, Made: time.Unix(x.Made, 0).UTC(), Name: x.Name, Node: x.node, Birth: x.Birth, Approved: x.Approved, seq: x.Seq, sealedManifest: string(x.Manifest)}
+	b := Backup{
+		ID: id, Made: time.Unix(x.Made, 0).UTC(), Name: x.Name, Node: x.node, Birth: x.Birth, Approved: x.Approved, seq: x.Seq, sealedManifest: string(x.Manifest),
+	}
 	for name, o := range x.Objects { // any order: sums
 		b.Bytes += o.Size
 		if strings.HasPrefix(name, id) {
@@ -283,7 +285,10 @@ func decodePage(plain []byte, p page, size int64) (entries []entry, err error) {
 	}
 	next := 0
 	for raw := range slices.Chunk(plain, entrySize) {
-		e := entry{block: int(binary.BigEndian.Uint16(raw)), offset: binary.BigEndian.Uint32(raw[4:]), length: binary.BigEndian.Uint32(raw[8:]), sum: [sha256.Size]byte(raw[12:])}
+		e := entry{
+			block: int(binary.BigEndian.Uint16(raw)), offset: binary.BigEndian.Uint32(raw[4:]),
+			length: binary.BigEndian.Uint32(raw[8:]), sum: [sha256.Size]byte(raw[12:]),
+		}
 		at := int(binary.BigEndian.Uint16(raw[2:]))
 		if e.block < next || e.block >= pageBlocks || p.Number*pageBlocks+int64(e.block) >= blockCount(size) || at >= len(p.Bundles) || e.length > 2*BlockSize {
 			return nil, damaged("page %s has a block that is out of order or out of range", p.Object)

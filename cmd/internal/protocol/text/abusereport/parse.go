@@ -52,7 +52,9 @@ var (
 	weekday     = regexp.MustCompile(`^(MON|TUE|WED|THU|FRI|SAT|SUN)[A-Z]*,? `)
 	unixPattern = regexp.MustCompile(`^@?(\d{10})(?:\d{3}|\d{6}|\d{9}|\.\d+)?$`)
 	// dateLayouts leave out 01/02/2006, which is the first of February in most countries.
-	dateLayouts = []string{"2006-1-2", "2006/1/2", "20060102", "2.1.2006", "2 Jan 2006", "2 January 2006", "2/Jan/2006", "2-Jan-2006", "Jan 2 2006", "January 2 2006", "Jan 2", "2 Jan"}
+	dateLayouts = []string{
+		"2006-1-2", "2006/1/2", "20060102", "2.1.2006", "2 Jan 2006", "2 January 2006", "2/Jan/2006", "2-Jan-2006", "Jan 2 2006", "January 2 2006", "Jan 2", "2 Jan",
+	}
 )
 
 // ParseTime reads a date with a time of day, as mail, web servers, syslog, date(1) and RFC 3339 write it.

@@ -87,7 +87,10 @@ type simVM struct {
 }
 
 func NewCluster(n int) *Cluster {
-	c := &Cluster{Tick: 250 * time.Millisecond, Specs: map[string]appspec.Spec{}, Sizes: map[string]map[uint64]crdt.Resources{}, Fails: map[string]bool{}, Hangs: map[int]bool{}, noted: map[string]string{}}
+	c := &Cluster{
+		Tick: 250 * time.Millisecond, Specs: map[string]appspec.Spec{}, Sizes: map[string]map[uint64]crdt.Resources{},
+		Fails: map[string]bool{}, Hangs: map[int]bool{}, noted: map[string]string{},
+	}
 	for i := range n {
 		c.Add(i + 1)
 	}
@@ -100,7 +103,9 @@ func (c *Cluster) Add(id int) *SimNode {
 		seen: map[stmt.Key]map[plan.Slot]crdt.Claim{}, heard: map[stmt.Key]time.Duration{},
 		Vms: map[string]*simVM{}, Packs: map[string]time.Duration{}, volumes: map[string]bool{},
 	}
-	n.Reg = crdt.Node{Key: n.Key, Labels: map[string]string{nodelabel.Disks: nodelabel.DisksKept}, Total: crdt.Resources{CPUs: 4, Memory: 4 << 30, Disk: 100 << 30}}
+	n.Reg = crdt.Node{
+		Key: n.Key, Labels: map[string]string{nodelabel.Disks: nodelabel.DisksKept}, Total: crdt.Resources{CPUs: 4, Memory: 4 << 30, Disk: 100 << 30},
+	}
 	c.Nodes = append(c.Nodes, n)
 	return n
 }
@@ -371,10 +376,13 @@ func (c *Cluster) checkIndex(n *SimNode, in plan.Input, out plan.Output) {
 	if got, want := world.Interest(again.World, n.Key), world.Interest(in.World, n.Key); !slices.Equal(got, want) {
 		c.Violate("n%d: with an index its interest is %v, and not %v", n.ID, got, want)
 	}
-	if got, want := again.World.Own(n.Key), in.World.Own(n.Key); !slices.EqualFunc(got, want, func(a, b crdt.Claim) bool { return a.Instance == b.Instance && a.Slot == b.Slot }) {
+	if got, want := again.World.Own(n.Key), in.World.Own(n.Key); !slices.EqualFunc(got, want, func(a, b crdt.Claim) bool {
+		return a.Instance == b.Instance && a.Slot == b.Slot
+	}) {
 		c.Violate("n%d: with an index its claims are %v, and not %v", n.ID, got, want)
 	}
-	if got, want := plan.Isolated(again.World, n.Key, in.VMs), plan.Isolated(in.World, n.Key, in.VMs); !slices.EqualFunc(got, want, func(a, b plan.VM) bool { return a == b }) {
+	if got, want := plan.Isolated(again.World, n.Key, in.VMs), plan.Isolated(in.World, n.Key,
+		in.VMs); !slices.EqualFunc(got, want, func(a, b plan.VM) bool { return a == b }) {
 		c.Violate("n%d: with an index it leaves %v running when it is alone, and not %v", n.ID, got, want)
 	}
 }

@@ -63,7 +63,10 @@ func NewCopySwarm(t *testing.T, nodes int) *CopySwarm {
 		c.Nodes = nil
 		for id := 1; id <= nodes; id++ {
 			key := stmt.Key{byte(id), byte(salt), byte(salt >> 8)}
-			c.Nodes = append(c.Nodes, crdt.Node{Key: key, Total: crdt.Resources{CPUs: 4, Memory: 4 << 30, Disk: 100 << 30}, Labels: map[string]string{nodelabel.Copies: nodelabel.CopiesKept, nodelabel.Disks: nodelabel.DisksKept}})
+			c.Nodes = append(c.Nodes, crdt.Node{
+				Key: key, Total: crdt.Resources{CPUs: 4, Memory: 4 << 30, Disk: 100 << 30},
+				Labels: map[string]string{nodelabel.Copies: nodelabel.CopiesKept, nodelabel.Disks: nodelabel.DisksKept},
+			})
 			c.Hosts[id] = &copyHost{Copies: map[plan.Slot]plan.CopyStatus{}, Vms: map[string]plan.VMStatus{}, Packs: map[string]plan.PackStatus{}}
 		}
 		if w := c.World(); slices.IsSorted(slices.Collect(w.RankedNodes(&c.Spec, w.IsAvailable))) {
@@ -116,7 +119,10 @@ func (c *CopySwarm) Edit(id int, change func(*plan.CopyStatus)) {
 // Record makes the services of the holder and its standbys agree on a record. They are its voters, if
 // their number is odd.
 func (c *CopySwarm) Record(slot plan.Slot, epoch uint64, holder int, standbys ...int) {
-	s := plan.CopyStatus{Owner: c.Spec.Owner, Origin: 7, Epoch: epoch, Holder: c.Key(holder), Standbys: c.Keys(standbys...), Voters: c.Keys(holder), HasCopy: true, Whole: true, Listed: true}
+	s := plan.CopyStatus{
+		Owner: c.Spec.Owner, Origin: 7, Epoch: epoch, Holder: c.Key(holder),
+		Standbys: c.Keys(standbys...), Voters: c.Keys(holder), HasCopy: true, Whole: true, Listed: true,
+	}
 	if len(standbys)%2 == 0 {
 		s.Voters = append(s.Voters, s.Standbys...)
 	}
@@ -213,7 +219,9 @@ func (c *CopySwarm) Step(self stmt.Key, h *copyHost) (changed bool) {
 	}
 	clear(h.Vms)
 	for _, want := range out.VMs {
-		vm := plan.VMStatus{Incarnation: want.Incarnation, Restart: want.Restart, Phase: plan.VMStopped, HasData: in.VMs[want.ID].HasData, Restored: in.VMs[want.ID].Restored}
+		vm := plan.VMStatus{
+			Incarnation: want.Incarnation, Restart: want.Restart, Phase: plan.VMStopped, HasData: in.VMs[want.ID].HasData, Restored: in.VMs[want.ID].Restored,
+		}
 		st, isMember := h.Copies[want.Slot]
 		if want.NeedsRestore && vm.Restored == "" {
 			vm.Phase, vm.Why.Code, vm.Reason = plan.VMLaunching, codes.AwaitsData, "waits for its data"

@@ -51,7 +51,8 @@ func (d *Disk) Mount(at, base string, log *slog.Logger) (_ *Mounted, err error) 
 		return nil, fmt.Errorf("repair its superblock: %w", err)
 	}
 	// no_write_workqueue encrypts in the writer's thread, which saves a commit two switches for each write.
-	table := fmt.Sprintf("aes-xts-plain64 %x 0 %s %d 4 allow_discards no_write_workqueue sector_size:%d iv_large_sectors", d.header.Key, d.path, headerArea/512, sectorSize)
+	table := fmt.Sprintf("aes-xts-plain64 %x 0 %s %d 4 allow_discards no_write_workqueue sector_size:%d iv_large_sectors",
+		d.header.Key, d.path, headerArea/512, sectorSize)
 	device, err := mapDevice(string(d.role), "crypt", table, d.size, 0)
 	if err != nil {
 		return nil, err
@@ -98,7 +99,9 @@ func (d *Disk) Mount(at, base string, log *slog.Logger) (_ *Mounted, err error) 
 func makeBtrfs(device, base string) error {
 	mkfs := &exec.Cmd{
 		Path: "/usr/lib/formation/mkfs.btrfs", Dir: "/", Env: []string{}, SysProcAttr: &syscall.SysProcAttr{Chroot: base},
-		Args: []string{"mkfs.btrfs", "--quiet", "--force", "--nodiscard", "--metadata", "single", "--csum", "sha256", "--sectorsize", "4096", "--nodesize", "4096", device},
+		Args: []string{
+			"mkfs.btrfs", "--quiet", "--force", "--nodiscard", "--metadata", "single", "--csum", "sha256", "--sectorsize", "4096", "--nodesize", "4096", device,
+		},
 	}
 	if output, err := mkfs.CombinedOutput(); err != nil {
 		return fmt.Errorf("mkfs.btrfs: %w: %s", err, bytes.TrimSpace(output))

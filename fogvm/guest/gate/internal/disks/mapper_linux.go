@@ -61,7 +61,8 @@ func MapLayers(layers []Layer, base string, limit time.Duration) error {
 	}
 	return errors.Join(
 		mountAt("overlay", base, "overlay", unix.MS_RDONLY, "lowerdir="+strings.Join(lowers[len(lowers)-2:], ":")),
-		unix.Mount("/dev", base+"/dev", "", unix.MS_BIND, ""), unix.Mount("/proc", base+"/proc", "", unix.MS_BIND, ""), unix.Mount("/sys", base+"/sys", "", unix.MS_BIND, ""),
+		unix.Mount("/dev", base+"/dev", "", unix.MS_BIND, ""), unix.Mount("/proc", base+"/proc", "", unix.MS_BIND, ""),
+		unix.Mount("/sys", base+"/sys", "", unix.MS_BIND, ""),
 	)
 }
 

@@ -114,7 +114,9 @@ func (a *account) add(s sample, before []replicaNow) []replicaNow {
 	if closes && isOutage {
 		a.closePeriod(last)
 	}
-	step := sampleStep{account: a, sample: s, passed: passed, replicas: map[replicaKey]*replicaNow{}, packs: map[replicaKey]receipt.Subject{}, countsRuns: !isFirst}
+	step := sampleStep{
+		account: a, sample: s, passed: passed, replicas: map[replicaKey]*replicaNow{}, packs: map[replicaKey]receipt.Subject{}, countsRuns: !isFirst,
+	}
 	step.addRuns()
 	step.addStorage()
 	if !isOutage {
@@ -293,7 +295,8 @@ func (s *sampleStep) addStorage() {
 			key.Subject = running
 		}
 		was, is := s.Stored[files.VM], receipt.Amounts{
-			DiskKiBSeconds: files.InUse / 1024, ReservedDiskKiBSeconds: files.Reserved / 1024, StandbyKiBSeconds: files.Standby / 1024, RetainedKiBSeconds: files.Retained / 1024,
+			DiskKiBSeconds: files.InUse / 1024, ReservedDiskKiBSeconds: files.Reserved / 1024,
+			StandbyKiBSeconds: files.Standby / 1024, RetainedKiBSeconds: files.Retained / 1024,
 		}
 		stored[files.VM] = is
 		both := func(was, is uint64) uint64 { return timesSeconds(min(was, is), s.passed) }

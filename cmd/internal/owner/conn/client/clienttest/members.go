@@ -33,8 +33,12 @@ func (n *Node) Join(name string, key ed25519.PrivateKey) Member {
 		must(n.T, err)
 		n.T.Cleanup(func() { must(n.T, m.State.Close()) })
 	}
-	labels := map[string]string{nodelabel.Volumes: nodelabel.VolumesKept, nodelabel.Copies: nodelabel.CopiesKept, place.ProtocolLabel: strconv.Itoa(nodelabel.Protocol)}
-	must(n.T, m.State.SetNode(n.T.Context(), crdt.Node{Name: name, Addrs: addrs, Labels: labels, Total: crdt.Resources{CPUs: 4, Memory: 8 << 30, Disk: 100 << 30}}))
+	labels := map[string]string{
+		nodelabel.Volumes: nodelabel.VolumesKept, nodelabel.Copies: nodelabel.CopiesKept, place.ProtocolLabel: strconv.Itoa(nodelabel.Protocol),
+	}
+	must(n.T, m.State.SetNode(n.T.Context(), crdt.Node{
+		Name: name, Addrs: addrs, Labels: labels, Total: crdt.Resources{CPUs: 4, Memory: 8 << 30, Disk: 100 << 30},
+	}))
 	m.gossip()
 	return m
 }

@@ -50,7 +50,8 @@ func PutPack(t *testing.T, c *client.Client, files string) (id cid.Cid) {
 			must(t, err)
 			return e
 		}
-		base, err := s.PutBase(t.Context(), rootnode.Base{Name: "test:1", Kernel: image("kernel", "vmlinuz", "k"), Rootfs: image("rootfs", "squashfs", "r")}, OwnerKey)
+		base, err := s.PutBase(t.Context(),
+			rootnode.Base{Name: "test:1", Kernel: image("kernel", "vmlinuz", "k"), Rootfs: image("rootfs", "squashfs", "r")}, OwnerKey)
 		must(t, err)
 		id, err = s.PutPack(t.Context(), rootnode.Root{
 			Name: "web", Base: base, Layers: []rootnode.Entry{image("layer", "squashfs", files)},

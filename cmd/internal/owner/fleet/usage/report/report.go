@@ -102,7 +102,9 @@ type group struct {
 
 // Make sums the chains. problems are those that the caller found, such as nodes that did not answer.
 func Make(network stmt.NetworkID, q Query, chains []Verified, problems []Problem) Report {
-	r := Report{Format: Format, Network: network.String(), Query: q, Problems: append([]Problem{}, problems...), Warnings: []Problem{}, Rows: []Row{}, Chains: []Chain{}}
+	r := Report{
+		Format: Format, Network: network.String(), Query: q, Problems: append([]Problem{}, problems...), Warnings: []Problem{}, Rows: []Row{}, Chains: []Chain{},
+	}
 	r.By = append([]string{}, q.By...)
 	groups := map[groupKey]*group{}
 	for _, v := range chains {

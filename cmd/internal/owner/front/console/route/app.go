@@ -24,7 +24,9 @@ type AppFinder interface {
 }
 
 // OnApp gives a verb the app that its input names.
-func OnApp[In AppFinder, Out any](f func(context.Context, *client.Client, api.Instance, In) (Out, error)) func(context.Context, *client.Client, In) (Out, error) {
+func OnApp[In AppFinder, Out any](
+	f func(context.Context, *client.Client, api.Instance, In) (Out, error),
+) func(context.Context, *client.Client, In) (Out, error) {
 	return func(ctx context.Context, c *client.Client, in In) (none Out, _ error) {
 		i, err := in.Find(ctx, c)
 		if err != nil {

@@ -22,7 +22,9 @@ import (
 const waitLimit = 10 * time.Minute
 
 // startWith runs Start or Restart, and waits until the app is ready.
-func startWith(verb func(context.Context, *client.Client, api.Instance) error) func(context.Context, *client.Client, api.Instance, Request) (route.None, error) {
+func startWith(
+	verb func(context.Context, *client.Client, api.Instance) error,
+) func(context.Context, *client.Client, api.Instance, Request) (route.None, error) {
 	return func(ctx context.Context, c *client.Client, i api.Instance, _ Request) (route.None, error) {
 		ctx, cancel := context.WithTimeout(ctx, waitLimit)
 		defer cancel()
@@ -173,7 +175,8 @@ func takeOver(ctx context.Context, c *client.Client, i api.Instance, r TakeoverO
 		return none, err
 	}
 	if !p.Automatic && (p.From != r.From || p.To != r.To) {
-		return none, usererr.Errorf(api.ExitFailed, "the plan for %s/%d has changed; nothing was taken over", i.Name, r.Slot).Hint("read the new plan, and confirm it")
+		return none, usererr.Errorf(api.ExitFailed, "the plan for %s/%d has changed; nothing was taken over", i.Name, r.Slot).
+			Hint("read the new plan, and confirm it")
 	}
 	_, err = move.Takeover(ctx, c, p)
 	return none, err

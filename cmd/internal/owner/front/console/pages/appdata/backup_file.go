@@ -60,7 +60,8 @@ func (f folder) writeBackup(ctx context.Context, c *client.Client, i api.Instanc
 // link out of the folder.
 func (f folder) createFile(name string, write func(io.Writer) error) (size int64, err error) {
 	if !filepath.IsLocal(name) {
-		return 0, usererr.Errorf(api.ExitUsage, "%.80q is not a file below %s", name, f).Hint("name a file such as app.backup, or use {form backups create} in a terminal")
+		return 0, usererr.Errorf(api.ExitUsage, "%.80q is not a file below %s", name, f).
+			Hint("name a file such as app.backup, or use {form backups create} in a terminal")
 	}
 	root, err := os.OpenRoot(string(f))
 	if err != nil {

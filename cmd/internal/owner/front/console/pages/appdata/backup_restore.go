@@ -86,7 +86,8 @@ func (r BackupRestore) plan(ctx context.Context, c *client.Client, i api.Instanc
 		return nil, shown, err
 	}
 	if p.Instance.ID != i.ID { // the backup names its target
-		return nil, shown, usererr.Errorf(api.ExitFailed, "backup %s was made under the name %s; nothing was changed", r.ID, p.Name).Hint("to restore it here: %s --name %s", to.Command, i.Name)
+		return nil, shown, usererr.Errorf(api.ExitFailed, "backup %s was made under the name %s; nothing was changed", r.ID, p.Name).
+			Hint("to restore it here: %s --name %s", to.Command, i.Name)
 	}
 	return p, termsOf(p), nil
 }

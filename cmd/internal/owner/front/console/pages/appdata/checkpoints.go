@@ -110,7 +110,9 @@ type RestoreChoice struct {
 }
 
 func (r RestoreChoice) readScope() (checkpoints.Scope, error) {
-	scope, known := map[string]checkpoints.Scope{"": checkpoints.ScopeUsual, "volumes-only": checkpoints.ScopeVolumes, "with-pack": checkpoints.ScopeWithPack}[r.Scope]
+	scope, known := map[string]checkpoints.Scope{
+		"": checkpoints.ScopeUsual, "volumes-only": checkpoints.ScopeVolumes, "with-pack": checkpoints.ScopeWithPack,
+	}[r.Scope]
 	if !known {
 		return 0, usererr.Errorf(api.ExitUsage, "%.40q is neither volumes-only nor with-pack", r.Scope)
 	}
@@ -119,7 +121,8 @@ func (r RestoreChoice) readScope() (checkpoints.Scope, error) {
 
 func (r RestoreChoice) requireAgreed(i api.Instance, terms RestoreTerms) error {
 	if terms != r.Agreed {
-		return usererr.Errorf(api.ExitFailed, "%s has changed since this restore was planned; nothing was changed", i.Name).Hint("open the restore again, and read its new plan")
+		return usererr.Errorf(api.ExitFailed, "%s has changed since this restore was planned; nothing was changed", i.Name).
+			Hint("open the restore again, and read its new plan")
 	}
 	return nil
 }

@@ -117,7 +117,8 @@ func readSecrets(given []Secret) (out []edit.Secret, err error) {
 		case err != nil:
 			return nil, err
 		case s.Value == "":
-			return nil, usererr.Errorf(api.ExitUsage, "secret %s has no value", s.Name).Hint("type its value, or remove its row; an update keeps the secrets that it does not name")
+			return nil, usererr.Errorf(api.ExitUsage, "secret %s has no value", s.Name).
+				Hint("type its value, or remove its row; an update keeps the secrets that it does not name")
 		case slices.ContainsFunc(out, func(o edit.Secret) bool { return o.Name == s.Name }):
 			return nil, usererr.Errorf(api.ExitUsage, "secret %s is given twice", s.Name)
 		}

@@ -122,7 +122,8 @@ func predictURLs(ctx context.Context, c *client.Client, spec appspec.Spec) (urls
 		urls = append(urls, u.URL)
 	}
 	if len(urls) == 0 {
-		progress.Warn(ctx, client.KindShip, "%s will have no public URL, because no ingress node serves it\nhint: start formd with --ingress on a node that the internet can reach", spec.Name)
+		progress.Warn(ctx, client.KindShip, "%s will have no public URL, because no ingress node serves it\n"+
+			"hint: start formd with --ingress on a node that the internet can reach", spec.Name)
 	}
 	return urls, nil
 }

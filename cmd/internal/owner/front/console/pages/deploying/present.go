@@ -31,7 +31,10 @@ func readPresent(ctx context.Context, c *client.Client, i api.Instance, _ route.
 	if err := now.readRoot(ctx, c); err != nil {
 		return Present{}, err
 	}
-	p := Present{Name: i.Name, Project: now.Env[appinfo.ProjectVariable], Pack: now.Pack, Undone: appinfo.WhyUndone(i) != "", Settings: pairUp(now.listMain(hostNamer(ctx, c)), nil)}
+	p := Present{
+		Name: i.Name, Project: now.Env[appinfo.ProjectVariable], Pack: now.Pack,
+		Undone: appinfo.WhyUndone(i) != "", Settings: pairUp(now.listMain(hostNamer(ctx, c)), nil),
+	}
 	p.Settings = slices.DeleteFunc(p.Settings, func(s Setting) bool { return s.Before == "" })
 	isImage := now.root != nil && strings.Contains(now.root.Run.Image, "@") // a Dockerfile has no digest
 	if isImage {

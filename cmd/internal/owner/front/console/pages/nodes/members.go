@@ -143,7 +143,8 @@ func planRemoval(ctx context.Context, c *client.Client, r KeyRef) (admin.Removal
 		return admin.RemovalPlan{}, err
 	}
 	if slices.Contains(m.Roles, string(stmt.RoleNode)) {
-		return admin.RemovalPlan{}, usererr.Errorf(api.ExitUsage, "%s is a node", c.NodeName(ctx, r.Key)).Hint("forget it on its page, or run: {form member rm %s}", r.Key)
+		return admin.RemovalPlan{}, usererr.Errorf(api.ExitUsage, "%s is a node", c.NodeName(ctx, r.Key)).
+			Hint("forget it on its page, or run: {form member rm %s}", r.Key)
 	}
 	return admin.PlanRemoval(ctx, c, m)
 }
