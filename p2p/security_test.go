@@ -1,10 +1,8 @@
 package p2p
 
 import (
-	"bytes"
 	"crypto/x509"
 	"strings"
-	"sync"
 	"testing"
 	"time"
 
@@ -57,23 +55,6 @@ func aheadBy(t *testing.T, d time.Duration) host.Host {
 		}
 	})
 	return h
-}
-
-type safeBuffer struct {
-	mu sync.Mutex
-	b  bytes.Buffer
-}
-
-func (s *safeBuffer) Write(b []byte) (int, error) {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	return s.b.Write(b)
-}
-
-func (s *safeBuffer) String() string {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	return s.b.String()
 }
 
 // Even a peer that dates its certificate, by a clock that is a day ahead, is reachable over TCP.

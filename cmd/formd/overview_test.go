@@ -245,7 +245,7 @@ func (r *overviewRig) checkDiskOfCopies() {
 	r.t.Helper()
 	var reserved uint64
 	for _, n := range r.await("the nodes", func(overview.Swarm) bool { return true }).Nodes {
-		reserved += n.Disk - *n.FreeDisk
+		reserved += n.Disk - n.FreeDisk
 	}
 	owner, err := admin.FindMember(r.ctx, r.c, stmt.KeyOf(r.key).String())
 	r.must(err)
