@@ -12,6 +12,8 @@ import (
 const (
 	// Protocol is the number of this version. Each release that it signs needs that number.
 	Protocol = 2
+	// ProtocolPrivate is the first number whose nodes and guests keep apps private, and obey their networks.
+	ProtocolPrivate = 2
 	// ProtocolFloor is the lowest number of a node that form talks to.
 	ProtocolFloor = 1
 )

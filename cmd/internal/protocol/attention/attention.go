@@ -117,7 +117,8 @@ func ofHealth(n api.Node, names crdt.NodeNames) (found []Finding) {
 		return []Finding{OfNode(Warning, NodeDead, n.Key, names, words)}
 	}
 	found = ofStateLog(n, names)
-	if n.Version != "" && len(n.Labels) > 0 && nodelabel.ProtocolOf(n.Labels, n.Features) < nodelabel.Protocol { // version bac285a6; a brief list has the labels of such nodes
+	hasLabels := n.Version != "" && len(n.Labels) > 0 // a brief list has those of a node of version bac285a6
+	if hasLabels && nodelabel.ProtocolOf(n.Labels, n.Features) < nodelabel.ProtocolPrivate {
 		found = append(found, OfNode(Warning, NodeOlder, n.Key, names, " runs an older formd, which gives its packs and the output of crashes to every member"))
 	}
 	if n.Twin != "" {

@@ -110,7 +110,7 @@ func (r Reach) apply(s *appspec.Spec, networks []string) {
 	if r.Private != nil {
 		s.Private = *r.Private
 	}
-	ignoresNetworks := place.ProtocolIn(s.Labels) < nodelabel.Protocol
+	ignoresNetworks := place.ProtocolIn(s.Labels) < nodelabel.ProtocolPrivate
 	if was.ID != "" && (ignoresNetworks && edit.NarrowsReach(was, *s) || s.IsConfidential() && s.Private != was.Private) {
 		s.Restart++
 	}
