@@ -90,3 +90,22 @@ func (s *Spec) SettingsToken() uint64 {
 	rest.Pack, rest.DiskBytes = "", 0
 	return rest.RestartToken()
 }
+
+// LaunchDigest hashes the values that decide, beside the pack, what a confidential guest runs and on which disk. Its
+// evidence has the digest, and guests of all versions must agree on it. So add a new setting at the end, and only if it is set.
+func (s *Spec) LaunchDigest() stmt.ID {
+	b := stmt.AppendText(stmt.AppendText([]byte("formation/settings-of-spec/1\x00"), s.Name), s.Disk)
+	b = stmt.AppendUint(stmt.AppendUint(b, s.Recreate), uint64(max(s.VCPU, 1)))
+	variables := make([]string, 0, len(s.Env))
+	for name, value := range s.Env { // any order: sorted below
+		variables = append(variables, string(stmt.AppendText(stmt.AppendText(nil, name), value)))
+	}
+	slices.Sort(variables)
+	for _, list := range [][]string{variables, s.Expose, s.HeldFor} {
+		b = stmt.AppendArray(b, len(list))
+		for _, text := range list {
+			b = stmt.AppendBytes(b, []byte(text))
+		}
+	}
+	return sha256.Sum256(b)
+}

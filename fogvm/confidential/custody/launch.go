@@ -33,7 +33,7 @@ type Launch struct {
 	// The other fields are zero for a key keeper.
 	Instance string  `cbor:"instance,omitempty" json:"instance,omitempty"`
 	Slot     int     `cbor:"slot,omitempty" json:"slot,omitempty"`
-	Settings stmt.ID `cbor:"settings,omitzero" json:"settings,omitzero"` // see settingsOf
+	Settings stmt.ID `cbor:"settings,omitzero" json:"settings,omitzero"` // see appspec.Spec.LaunchDigest
 	// Variables name the secrets that a locked release gets as variables. A variable can change what a program
 	// does, so a visitor must see its name.
 	Variables []string `cbor:"variables,omitempty" json:"variables,omitempty"`
@@ -49,7 +49,7 @@ func KeeperLaunch(network stmt.NetworkID, owner stmt.Key, base string) Launch {
 
 // ReplicaLaunch returns the launch of a slot. spec is the instance's in v, or its Previous; pack is that spec's.
 func ReplicaLaunch(v *crdt.View, spec *appspec.Spec, pack *rootnode.Root, slot int) Launch {
-	l := Launch{Network: v.Network(), Owner: spec.Owner, Root: spec.Pack, Instance: spec.ID, Slot: slot, Settings: settingsOf(spec)}
+	l := Launch{Network: v.Network(), Owner: spec.Owner, Root: spec.Pack, Instance: spec.ID, Slot: slot, Settings: spec.LaunchDigest()}
 	if pack.Run.Confidential == run.ConfidentialLocked {
 		secrets, _ := v.ReleaseSecrets(spec)
 		for _, s := range secrets {
@@ -74,25 +74,6 @@ func (l Launch) HostData() [32]byte {
 	return sha256.Sum256(slices.Concat([]byte("formation/launch/1\x00"), l.Network[:], l.Owner[:], l.Settings[:], fields, variables))
 }
 
-// settingsOf hashes the values of a spec that decide, beside its pack, what a guest runs and on which disk.
-// Guests of all versions must agree on it.
-func settingsOf(s *appspec.Spec) stmt.ID {
-	b := stmt.AppendText(stmt.AppendText([]byte("formation/settings-of-spec/1\x00"), s.Name), s.Disk)
-	b = stmt.AppendUint(stmt.AppendUint(b, s.Recreate), uint64(CPUsOf(s)))
-	variables := make([]string, 0, len(s.Env))
-	for name, value := range s.Env { // any order: sorted below
-		variables = append(variables, string(stmt.AppendText(stmt.AppendText(nil, name), value)))
-	}
-	slices.Sort(variables)
-	for _, list := range [][]string{variables, s.Expose, s.HeldFor} {
-		b = stmt.AppendArray(b, len(list))
-		for _, text := range list {
-			b = stmt.AppendBytes(b, []byte(text))
-		}
-	}
-	return sha256.Sum256(b)
-}
-
 // CPUsOf returns the number of a replica's processors, which its measurement includes.
 func CPUsOf(s *appspec.Spec) int { return max(s.VCPU, 1) }
 
@@ -110,5 +91,5 @@ func findRelease(spec appspec.Spec, l Launch, prefersPrevious bool) (appspec.Spe
 	if prefersPrevious {
 		slices.Reverse(releases)
 	}
-	return lists.Find(releases, func(s appspec.Spec) bool { return s.Pack == l.Root && settingsOf(&s) == l.Settings })
+	return lists.Find(releases, func(s appspec.Spec) bool { return s.Pack == l.Root && s.LaunchDigest() == l.Settings })
 }

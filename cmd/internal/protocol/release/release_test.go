@@ -58,6 +58,10 @@ func TestEverySettingIsSignedShownAndUndone(t *testing.T) {
 		if set.RestartToken() == before.RestartToken() && !isImplied {
 			t.Errorf("a change of %s would restart no VM: add it to RestartToken in crdt/appspec/settings.go", f.Name)
 		}
+		isSize := f.Name == "MemoryBytes" || f.Name == "DiskBytes" // a host can give less anyway
+		if set.LaunchDigest() == before.LaunchDigest() && f.Name != "Pack" && !isSize {
+			t.Errorf("the evidence of a confidential guest would not show %s: add it to LaunchDigest in crdt/appspec/settings.go", f.Name)
+		}
 		next := before
 		if err := next.SetFallback(&set, nil, time.Minute); err != nil {
 			t.Fatal(err)

@@ -140,7 +140,7 @@ func (r ServingRelease) setFallback(s *appspec.Spec, changed []appspec.FormerSec
 		s.Fallback = appspec.Fallback{}
 		return nil
 	}
-	if r.IsFallback && s.IsConfidential() && (s.Pack != r.latest.Pack || !maps.Equal(s.Env, r.latest.Env)) {
+	if r.IsFallback && s.IsConfidential() && (!release.RunsSameApp(*s, r.latest) || !maps.Equal(s.Env, r.latest.Env)) {
 		s.Fallback = appspec.Fallback{}
 		return errFallbackEnds
 	}
