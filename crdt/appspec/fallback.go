@@ -7,8 +7,6 @@ import (
 	"maps"
 	"slices"
 	"time"
-
-	"github.com/formthefog/formation/crdt/stmt"
 )
 
 // Fallback is the release that a replica returns to if the spec's release does not become ready.
@@ -56,8 +54,7 @@ func (f *Fallback) Within() time.Duration { return time.Duration(f.Seconds) * ti
 
 func (f *Fallback) isValid() bool {
 	return f.From > 0 && IsValidCounter(f.From) && f.Seconds > 0 && f.Seconds <= uint64(MaxReadyWithin/time.Second) &&
-		stmt.IsCID(f.Pack) && isValidDiskName(f.Disk) && IsValidCounter(f.Restart) && IsValidCounter(f.Recreate) &&
-		isValidVCPU(f.VCPU) && isValidMemory(f.MemoryBytes) && isValidDisk(f.DiskBytes) &&
+		f.Settings.isValid() && IsValidCounter(f.Restart) && IsValidCounter(f.Recreate) &&
 		!slices.ContainsFunc(f.Secrets, func(s FormerSecret) bool {
 			return !SecretName(s.Name) || len(s.Sum) != 0 && len(s.Sum) != sha256.Size
 		})

@@ -41,6 +41,11 @@ var settingKeys = []key{
 	value("gpu", func(s *Spec) *string { return &s.GPU }, stmt.Text, IsValidWord),
 }
 
+// isValid checks the settings of a Fallback, which has them in one value instead of under these keys.
+func (s *Settings) isValid() bool {
+	return stmt.IsCID(s.Pack) && isValidDiskName(s.Disk) && isValidVCPU(s.VCPU) && isValidMemory(s.MemoryBytes) && isValidDisk(s.DiskBytes)
+}
+
 // ReleaseID changes whenever the spec asks for another VM. Placement and scaling do not change it.
 // Stored fallbacks name it, so add a new setting at the end, and only if it is set.
 func (s *Spec) ReleaseID() uint64 {

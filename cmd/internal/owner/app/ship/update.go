@@ -3,7 +3,6 @@ package ship
 import (
 	"cmp"
 	"context"
-	"maps"
 	"time"
 
 	"github.com/formthefog/formation/cmd/internal/owner/app/edit"
@@ -83,7 +82,7 @@ func UpdateAs(ctx context.Context, c *client.Client, i api.Instance, r Request) 
 		return err
 	}
 	grant.SetLabels(&after)
-	if after.Grant.String() != before.Grant.String() || !maps.Equal(before.Env, after.Env) {
+	if after.Grant.String() != before.Grant.String() || !release.RunsSame(before, after) {
 		if after.Grant, err = refreshGrant(ctx, c, i, after.Grant); err != nil {
 			return err
 		}
