@@ -240,7 +240,7 @@ func signDiskRestore(ctx context.Context, c *client.Client, s *store.Store, o Di
 func packOfDisk(i api.Instance, back []client.NodeDisk) (string, error) {
 	known := slices.DeleteFunc(slices.Clone(back), func(d client.NodeDisk) bool { return d.Pack == "" })
 	if len(known) == 0 {
-		return "", usererr.Errorf(api.ExitFailed, "the pack that disk %s ran with is not recorded", back[0].Name).
+		return "", usererr.Errorf(api.ExitFailed, "the pack that disk %s ran with is unknown, because the disk was stored without it", back[0].Name).
 			Hint("if %s does not run that pack, run {form ship} in the pack's folder", i.Name).
 			Hint("then restore only the disk: {form disk restore %s %s --keep-pack}", i.Name, back[0].Name)
 	}
