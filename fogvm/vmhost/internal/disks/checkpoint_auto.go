@@ -8,13 +8,14 @@ import (
 	"time"
 
 	"github.com/formthefog/formation/internal/codes"
+	"github.com/formthefog/formation/internal/lists"
 	"github.com/formthefog/formation/internal/wakeup"
 )
 
 // The host makes automatic checkpoints of each VM with volumes, or with data on its disk: one per Options.CheckpointEvery, and
 // one before each release of another pack. It keeps all periodic ones for a day, and each day's
-// last for autoDays. It keeps the newest autoReleases release checkpoints. Together they may use
-// 1/autoShare of the space that would be free without them; the oldest are deleted first.
+// last for autoDays. It keeps the newest autoReleases release checkpoints, and those of findFirstTries.
+// Together they may use 1/autoShare of the space that would be free without them; the oldest are deleted first.
 
 // Values of Checkpoint.Auto.
 const (
@@ -27,6 +28,7 @@ const (
 	autoDays     = 7
 	autoShare    = 4
 	autoInterval = time.Minute
+	retryWithin  = time.Hour // a release that follows another so soon may be a further try
 )
 
 func (s *Store) runAutoCheckpoints(ctx context.Context) {
@@ -241,10 +243,10 @@ func (s *Store) dropAuto(c Checkpoint, why string) (dropped bool, err error) {
 // expiredCheckpoints expects list to be sorted oldest first.
 func expiredCheckpoints(list []Checkpoint, now time.Time) (out []Checkpoint) {
 	type day struct{ vm, date string }
-	releases, days := map[string]int{}, map[day]bool{}
+	releases, days, isFirstTry := map[string]int{}, map[day]bool{}, findFirstTries(list, now)
 	for _, c := range slices.Backward(list) {
 		if c.Auto == AutoRelease {
-			if releases[c.VM]++; releases[c.VM] > autoReleases {
+			if releases[c.VM]++; releases[c.VM] > autoReleases && !isFirstTry[c] {
 				out = append(out, c)
 			}
 			continue
@@ -257,4 +259,25 @@ func expiredCheckpoints(list []Checkpoint, now time.Time) (out []Checkpoint) {
 		days[of] = true
 	}
 	return out
+}
+
+// findFirstTries returns the release checkpoints from before a series of tries. A release that fails makes two, one of
+// them for its undo, and may damage the data. A few more tries would thus push out the only checkpoint without damage.
+// A series counts for autoDays, and while one of the newest checkpoints has its pack. list is sorted oldest first.
+func findFirstTries(list []Checkpoint, now time.Time) map[Checkpoint]bool {
+	type packOfVM struct{ vm, pack string }
+	releases := lists.Filter(list, func(c Checkpoint) bool { return c.Auto == AutoRelease && c.Pack != "" })
+	newest, isRecent := map[string]int{}, map[packOfVM]bool{}
+	for _, c := range slices.Backward(releases) {
+		if newest[c.VM]++; newest[c.VM] <= autoReleases {
+			isRecent[packOfVM{c.VM, c.Pack}] = true
+		}
+	}
+	firsts, lastMade := map[Checkpoint]bool{}, map[packOfVM]time.Time{}
+	for _, c := range releases {
+		of := packOfVM{c.VM, c.Pack}
+		firsts[c] = isRecent[of] && c.Made.Sub(lastMade[of]) > retryWithin && now.Sub(c.Made) <= autoDays*24*time.Hour
+		lastMade[of] = c.Made
+	}
+	return firsts
 }

@@ -150,6 +150,39 @@ func TestNoAutomaticCheckpointWithoutSpace(t *testing.T) {
 	}
 }
 
+func TestFurtherTriesKeepTheCheckpointFromBeforeTheFirst(t *testing.T) {
+	now := time.Date(2026, 12, 24, 12, 0, 0, 0, time.UTC)
+	for name, c := range map[string]struct {
+		packs string // that have left a checkpoint, a minute apart; "." is a pause of a day
+		want  string // the checkpoints that stay
+	}{
+		"three tries of one release":         {"AbAbAb", "AbAbAb"},
+		"five tries":                         {"AbAbAbAbAb", "Ab---bAbAb"},
+		"tries of different releases":        {"AbAcAdAe", "A--cAdAe"},
+		"after releases that have served":    {"XYAbAcAdAe", "--A--cAdAe"},
+		"a day after an earlier failure":     {"Ab.AcAdAeAf", "A-.A--dAeAf"},
+		"the series is more than a week ago": {"AbAbAbAb........", "---bAbAb........"},
+		"five other releases have served":    {"AbAbAVWXYZ", "-----VWXYZ"},
+	} {
+		var list []Checkpoint
+		at, got := now, []byte(c.packs)
+		for n, pack := range c.packs {
+			if pack == '.' {
+				at = at.Add(24 * time.Hour)
+				continue
+			}
+			at = at.Add(time.Minute)
+			list = append(list, Checkpoint{VM: "web-0", Name: c.packs[:n], Auto: AutoRelease, Pack: string(pack), Made: at})
+		}
+		for _, gone := range expiredCheckpoints(list, at) {
+			got[len(gone.Name)] = '-'
+		}
+		if string(got) != c.want {
+			t.Errorf("%s: %s stay, want %s", name, got, c.want)
+		}
+	}
+}
+
 // Kept: all of the last day, one per day for a week, and the newest release checkpoints.
 func TestExpiredCheckpoints(t *testing.T) {
 	now := time.Date(2026, 12, 24, 12, 0, 0, 0, time.UTC)
