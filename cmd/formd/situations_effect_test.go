@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"path/filepath"
+	"regexp"
 	"slices"
 	"strings"
 	"sync"
@@ -288,6 +289,57 @@ func (s *situation) migrationGetsMoreTime() {
 func (s *situation) migrationIsRolledBack() {
 	s.undoAfterMigration()
 	s.returnWithVolumes()
+}
+
+// migrationFailsAgainAndAgain tries a release that damages the data more often than the node keeps checkpoints of releases.
+func (s *situation) migrationFailsAgainAndAgain() {
+	n := s.nodes[0]
+	var tries atomic.Int32
+	n.vms.Script = func(vm vmspec.VM) vmhost.FakeRun {
+		if vm.Guest.Entrypoint[0] != "two" {
+			return vmhost.FakeRun{}
+		}
+		damage := []byte{byte(tries.Add(1))}
+		time.AfterFunc(time.Second, func() { s.must(n.vms.WriteDisk(vm.ID, "volumes", volumeBytes, damage)) })
+		return vmhost.FakeRun{ReadyAfter: time.Minute}
+	}
+	s.must(s.shipAndFinish("one", ship.Request{}))
+	s.writeAndCheckRows(n)
+	for range 4 {
+		s.requireFailure(s.shipAndFinish("two", ship.Request{ReadyWithin: 30 * time.Second}), api.ExitFailed, "undone")
+	}
+	s.awaitRest()
+	s.requireFailure(s.run(func(f *form) error { return f.rollBackFilesAndVolumes() }), api.ExitFailed, "have failed in a row")
+	text := s.requireFailure(s.run(func(f *form) error { return f.rollBackWithVolumes() }), api.ExitFailed, "have failed in a row", "before the first")
+	first := regexp.MustCompile(`form checkpoint restore web (\S+)`).FindStringSubmatch(text)[1]
+	s.must(s.run(func(f *form) error {
+		p, err := checkpoints.PlanRestore(f.ctx, f.client, f.instance, f.instance.Replicas, first, checkpoints.Scope{})
+		if err == nil {
+			_, err = checkpoints.Restore(f.ctx, f.client, p)
+		}
+		return err
+	}))
+	s.must(s.run(func(f *form) error { return f.rollBack() }))
+	s.requireProgram("one")
+	damage, err := n.vms.ReadDisk(n.vms.Ready()[0].ID, "volumes", volumeBytes, 1)
+	s.require(err == nil && damage[0] == 0, "the volume has the damage of try %v (%v)", damage, err)
+	s.writeAndCheckRows(n)
+}
+
+// rollbackSkipsReleasesThatNeverServed has two releases that the nodes do not undo, because the first has no fallback.
+func (s *situation) rollbackSkipsReleasesThatNeverServed() {
+	s.nodes[0].vms.Script = func(vm vmspec.VM) vmhost.FakeRun {
+		if vm.Guest.Entrypoint[0] == "one" {
+			return vmhost.FakeRun{}
+		}
+		return vmhost.FakeRunOf([]string{"false"})
+	}
+	s.must(s.shipAndFinish("one", ship.Request{}))
+	s.requireFailure(s.shipAndFinish("two", ship.Request{NoRollback: true}), api.ExitFailed)
+	s.requireFailure(s.shipAndFinish("three", ship.Request{}), api.ExitFailed)
+	s.must(s.run(func(f *form) error { return f.rollBack() }))
+	s.requireProgram("one")
+	s.requireFailure(s.run(func(f *form) error { return f.rollBack() }), api.ExitNotFound, "no earlier release that has served")
 }
 
 func (s *situation) migrationIsGivenUpFirst() {

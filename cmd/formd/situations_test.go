@@ -91,6 +91,8 @@ var situations = map[string]struct {
 	"effect: a secret reaches the program":     {2, (*situation).secretReachesProgram},
 	"effect: a migration gets more time":       {1, (*situation).migrationGetsMoreTime},
 	"effect: a migration is rolled back":       {1, (*situation).migrationIsRolledBack},
+	"effect: a migration fails four times":     {1, (*situation).migrationFailsAgainAndAgain},
+	"effect: releases that never served":       {1, (*situation).rollbackSkipsReleasesThatNeverServed},
 	"effect: a rollback meets migrated data":   {1, (*situation).rollbackMeetsMigratedData},
 	"effect: a migration is given up first":    {1, (*situation).migrationIsGivenUpFirst},
 	"effect: backups share the replica's disk": {1, (*situation).backupsShareTheDisk},

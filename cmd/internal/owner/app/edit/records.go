@@ -5,6 +5,7 @@ import (
 	"context"
 	"fmt"
 	"slices"
+	"time"
 
 	"github.com/formthefog/formation/cmd/internal/owner/conn/client"
 	"github.com/formthefog/formation/cmd/internal/protocol/api"
@@ -24,7 +25,7 @@ func recordRelease(ctx context.Context, c *client.Client, st *State, after appsp
 		return nil, err
 	}
 	r := crdt.Record{
-		Author: stmt.KeyOf(key), Time: st.Author.Now(), Verb: cmp.Or(verb, verbUpdate), Spec: after, AfterFailure: st.Serving.IsFallback,
+		Author: stmt.KeyOf(key), Time: st.Author.Now(), Verb: cmp.Or(verb, verbUpdate), Spec: after,
 		Secrets: release.ChangedSecrets(st.Secrets, st.Author.Secrets(after.ID)),
 	}
 	isRelease := !release.RunsSame(st.Spec, after) || len(r.Secrets) > 0 || verb != "" && len(release.Diff(st.Spec, after)) > 0
@@ -42,6 +43,7 @@ func recordRelease(ctx context.Context, c *client.Client, st *State, after appsp
 	if raws, err = adoptRecords(c, st.Author, st.History, after); err != nil || !isRelease {
 		return raws, err
 	}
+	r.AfterFailure = st.Serving.IsFallback || hasNeverServed(st)
 	if r.Author == after.Owner && after.HasFallback() { // failed releases must not push out what the one that serves needs
 		for _, change := range release.ChangedSecrets(st.FormerSecrets, st.Secrets) {
 			r.Kept = append(r.Kept, change.Was)
@@ -50,6 +52,22 @@ func recordRelease(ctx context.Context, c *client.Client, st *State, after appsp
 	r = st.History.DropFailures(r, st.Secrets, st.Author.Secrets(after.ID))
 	more, err := signRecord(c, st.Author, st.History.With(r).Latest())
 	return append(raws, more...), err
+}
+
+// firstStartWithin is how long after its record a VM still counts as the first one of a release.
+const firstStartWithin = 10 * time.Minute
+
+// hasNeverServed reports whether the latest release fails in the VMs that it has started, none of which was ever ready.
+// The nodes have not undone such a release if it has no fallback. A later VM proves nothing, because an earlier one may
+// have served.
+func hasNeverServed(st *State) bool {
+	i, latest := st.Instance, st.History.Latest()
+	mayHaveServed := func(r api.Replica) bool {
+		isFirstVM := r.Pack == st.Spec.Pack && r.StartedAt != nil && r.StartedAt.Before(latest.Time.Add(firstStartWithin))
+		return !isFirstVM || r.Ready || r.ReadyAt != nil
+	}
+	fails := i.Status == api.StatusFailure && len(i.Replicas) > 0
+	return fails && latest.Spec.Restart == st.Spec.Restart && !slices.ContainsFunc(i.Replicas, mayHaveServed)
 }
 
 // adoptRecords signs those records of a history that no key of the spec has signed.

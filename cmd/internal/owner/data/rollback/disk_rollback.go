@@ -107,9 +107,7 @@ func planRollback(ctx context.Context, c *client.Client, r PackRequest) (p rollb
 			Hint("to see its releases again: {form pack history %s}", i.Name)
 	case p.step.IsFallback:
 		p.checkpoints = checkpointsBefore(p.disks.Disks, p.spec)
-		if err = checkFallbackDisks(ctx, c, i, p.spec, p.disks); err == nil {
-			err = edit.CheckNext(ctx, c, i, edit.ConfirmFallback(p.spec).Basis)
-		}
+		err = checkReturnToFallback(ctx, c, au, r, p)
 	default:
 		if steps[0].IsFallback {
 			p.disks.Disks = withoutAsideDisks(p.disks.Disks, p.spec.Pack)
@@ -128,6 +126,21 @@ func planRollback(ctx context.Context, c *client.Client, r PackRequest) (p rollb
 		})
 	}
 	return p, err
+}
+
+// checkReturnToFallback refuses a plan whose step gives up the latest release.
+func checkReturnToFallback(ctx context.Context, c *client.Client, au *crdt.Author, r PackRequest, p rollbackPlan) error {
+	if err := checkFallbackDisks(ctx, c, r.Instance, p.spec, p.disks); err != nil {
+		return err
+	}
+	st, err := edit.ReadState(ctx, c, au, r.Instance)
+	if err != nil {
+		return err
+	}
+	if err := edit.CheckBasis(ctx, c, st, edit.ConfirmFallback(p.spec).Basis); err != nil || !r.Volumes {
+		return err
+	}
+	return refuseSeveralTries(ctx, c, st, p.checkpoints, p.disks.Disks)
 }
 
 // explainMissingRelease returns the error for a rollback by more releases than a survey has found.

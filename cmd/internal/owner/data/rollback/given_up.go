@@ -30,5 +30,8 @@ func planReturnOfVolumes(ctx context.Context, c *client.Client, st *edit.State) 
 	p := &ReleasePlan{Disks: DisksStay, Changes: []release.Change{}, KeptSecrets: []string{}, returnsData: true}
 	p.Release, p.Pack, p.checkpoints = st.History.Latest().Number, st.Spec.Pack, latestCheckpoints(saved, st.Spec.Pack)
 	p.VolumesAt = oldestCheckpointTime(st.Instance, p.checkpoints)
+	if err := refuseSeveralTries(ctx, c, st, p.checkpoints, saved); err != nil {
+		return nil, err
+	}
 	return p, checkpoints.CheckVolumeRollback(st.Instance, p.checkpoints, disks.Silent...)
 }

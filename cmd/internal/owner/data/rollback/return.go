@@ -192,6 +192,9 @@ func PlanToRelease(ctx context.Context, c *client.Client, r ReleaseRequest) (*Re
 	} else {
 		err = c.WithStore(ctx, func(s *store.Store) error { return planReturnToRecord(ctx, c, s, p, st, at, disks) })
 	}
+	if err == nil && r.Volumes && isFallback {
+		err = refuseSeveralTries(ctx, c, st, p.checkpoints, disks.Disks)
+	}
 	if err == nil && r.Volumes {
 		err = checkpoints.CheckVolumeRollback(st.Instance, p.checkpoints, disks.Silent...)
 	} else if err == nil && !isFallback && p.Disks == DisksStay && !r.KeepDisk {
