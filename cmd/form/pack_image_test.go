@@ -3,6 +3,8 @@ package main
 import (
 	"os"
 	"runtime"
+	"slices"
+	"strings"
 	"testing"
 
 	"github.com/ipfs/go-cid"
@@ -51,6 +53,13 @@ func TestTheKitNamesTheTrustedPublishers(t *testing.T) {
 		if b.Trusted != (b.Name != "traefik:3") {
 			t.Errorf("base %s: trusted = %v", b.Name, b.Trusted)
 		}
+	}
+
+	_, _, talk := u.form("key", "device", "add", stmt.KeyOf(testKey(7)).String(), "--name", "ci", "--may", "read")
+	_, text, _ := strings.Cut(talk, "FORM_TICKET=")
+	text, _, _ = strings.Cut(text, "\n")
+	if ticket, err := stmt.ParseTicket(text); err != nil || !slices.Equal(ticket.BasePublishers, []stmt.Key{stmt.KeyOf(trusted)}) {
+		t.Errorf("the ticket of a device trusts %v (%v):\n%s", ticket.BasePublishers, err, talk)
 	}
 }
 

@@ -10,6 +10,7 @@ import (
 
 	"github.com/formthefog/formation/cmd/internal/owner/app/edit"
 	"github.com/formthefog/formation/cmd/internal/owner/conn/client"
+	"github.com/formthefog/formation/cmd/internal/owner/pack/packs"
 	"github.com/formthefog/formation/cmd/internal/protocol/api"
 	"github.com/formthefog/formation/cmd/internal/protocol/keystore"
 	"github.com/formthefog/formation/cmd/internal/protocol/text/progress"
@@ -49,8 +50,18 @@ func NoteDeviceTicket(ctx context.Context, c *client.Client) (string, error) {
 		return "", err
 	}
 	t, err := AddressTicket(ctx, c)
+	var bases []api.Base
+	if err == nil {
+		bases, err = packs.Bases(ctx, c)
+	}
 	if err != nil {
 		return "", fmt.Errorf("the device is listed, but has no ticket yet: %w", err)
+	}
+	t.BasePublishers = slices.Clone(t.BasePublishers)
+	for _, b := range bases { // the device builds on the owner's bases, which the owner may trust by a kit or a local node
+		if b.Trusted && len(t.BasePublishers) < stmt.MaxBootstrap && !slices.Contains(t.BasePublishers, b.Publisher) {
+			t.BasePublishers = append(t.BasePublishers, b.Publisher)
+		}
 	}
 	progress.Note(ctx, client.KindMembers, "set these on the device; the ticket has only addresses, and admits nobody:\nFORM_OWNER=%s\nFORM_TICKET=%s", owner, t)
 	return t.String(), nil
