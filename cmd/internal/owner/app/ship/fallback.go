@@ -34,10 +34,10 @@ func (pl *planner) planTrial() *edit.Trial {
 	return &edit.Trial{Within: cmp.Or(r.ReadyWithin, ReadyLimitOf(pl.now, p.Root)), AllowsConflicts: r.KeepDisk, Secrets: p.Secrets}
 }
 
-// warnKeptSettings names the variables and secrets that a ship takes over from an undone release, which they may have
-// broken. A compose file sets them all again.
+// warnKeptSettings names the variables and secrets that a ship takes over from a release that is undone or on trial,
+// which they may have broken. A compose file sets them all again.
 func warnKeptSettings(ctx context.Context, r edit.ServingRelease, p *Plan) {
-	if !r.Undone || p.Root.Run.Project != "" {
+	if !r.IsFallback || p.Root.Run.Project != "" {
 		return
 	}
 	var kept []string
@@ -54,9 +54,13 @@ func warnKeptSettings(ctx context.Context, r edit.ServingRelease, p *Plan) {
 		}
 	}
 	if kept = append(kept, storerun.DescribeSecrets(secrets)...); len(kept) > 0 {
+		latest := "its release on trial"
+		if r.Undone {
+			latest = "its undone release"
+		}
 		progress.Warn(ctx, client.KindSettings,
-			"%s keeps the values that its undone release gave to %s\nhint: to ship without them, first run: {form rollback %[1]s}",
-			p.After.Name, strings.Join(kept, ", "))
+			"%s keeps the values that %s gave to %s\nhint: to ship without them, first run: {form rollback %[1]s}",
+			p.After.Name, latest, strings.Join(kept, ", "))
 	}
 }
 

@@ -267,6 +267,17 @@ func TestAPlanAfterAnUndoneReleaseNamesWhatItKeepsOfThatRelease(t *testing.T) {
 	}
 }
 
+func TestAPlanDuringATrialNamesWhatItKeepsOfThatRelease(t *testing.T) {
+	r := shiptest.NewReleases(t)
+	r.Ship("on trial", ship.Request{Env: client.Edits{Set: map[string]string{"MODE": "a"}}})
+	ctx, heard := clienttest.Listen(t)
+	_, err := ship.NewPlan(ctx, r.Client, ship.Request{Name: "web", Pack: clienttest.PutPack(t, r.Client, "a colleague's")})
+	must(t, err)
+	if said := strings.Join(heard.Texts(progress.TypeWarning), "\n"); !strings.Contains(said, "release on trial gave to MODE\n") {
+		t.Errorf("the warnings are %q", said)
+	}
+}
+
 func TestARollbackReplacesADiskOnlyWhereTheReleaseStillRuns(t *testing.T) {
 	previous := appspec.Spec{Pack: "bafyreiga2o5b2veasi7upx4pb7ilozfu3vchetin6gqavqbi3ea64jpaum"}
 	latest := appspec.Spec{Pack: "new", Disk: "new"}
