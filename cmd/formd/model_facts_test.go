@@ -54,10 +54,8 @@ func (w world) facts(name string) facts {
 		f.set("network", fmt.Sprint(addedNetwork, a.network))
 	}
 	f.set("GET its public name", answer)
-	for _, r := range []release{a.serves, a.failed} { // a domain that an undone release has added leads to the previous one
-		if r.domain != 0 && !a.isPrivate {
-			f.set("GET "+fileDomain(r.domain), answer)
-		}
+	if a.serves.domain != 0 && !a.isPrivate {
+		f.set("GET "+fileDomain(a.serves.domain), answer)
 	}
 	if a.domain != 0 && !a.isPrivate {
 		f.set("GET "+addedDomain(name), answer)

@@ -313,7 +313,7 @@ func (s *situation) migrationFailsAgainAndAgain() {
 	text := s.requireFailure(s.run(func(f *form) error { return f.rollBackWithVolumes() }), api.ExitFailed, "have failed in a row", "before the first")
 	first := regexp.MustCompile(`form checkpoint restore web (\S+)`).FindStringSubmatch(text)[1]
 	s.must(s.run(func(f *form) error {
-		p, err := checkpoints.PlanRestore(f.ctx, f.client, f.instance, f.instance.Replicas, first, checkpoints.Scope{})
+		p, err := checkpoints.PlanRestore(f.ctx, f.client, f.instance, f.instance.Replicas, first, checkpoints.ScopeUsual)
 		if err == nil {
 			_, err = checkpoints.Restore(f.ctx, f.client, p)
 		}

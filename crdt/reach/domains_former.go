@@ -13,18 +13,26 @@ import (
 // A former domain is a rule that the latest release has removed or changed. It serves with the fallback. A
 // delegate can write a fallback, so the rule stays in Spec.Domains instead, as "RULE former=FROM.RELEASE".
 // Either number ties it to the fallback: Fallback.From, or after a further release an ID of the
-// previous one.
+// previous one. A rule that the release's file has added must not lead to the fallback, which may be private. Its
+// address has an entry of the same kind: "ADDRESS absent former=FROM.RELEASE".
 
-const formerOption = " former="
+const formerOption, absentOption = " former=", " absent"
 
-// parseFormer returns the rule of a former domain's entry, and its two numbers.
-func parseFormer(entry string) (r domain.Rule, from, release string, ok bool) {
+// formerEntry tells which rule the fallback has for an address.
+type formerEntry struct {
+	rule          domain.Rule
+	isAbsent      bool // it has none
+	from, release string
+}
+
+func parseFormer(entry string) (e formerEntry, ok bool) {
 	text, numbers, ok := strings.Cut(entry, formerOption)
 	if ok {
-		from, release, _ = strings.Cut(numbers, ".")
-		r, ok = domain.Parse(text)
+		e.from, e.release, _ = strings.Cut(numbers, ".")
+		text, e.isAbsent = strings.CutSuffix(text, absentOption)
+		e.rule, ok = domain.Parse(text)
 	}
-	return r, from, release, ok
+	return e, ok
 }
 
 // lastingID is the ReleaseID without the orders and the policy, which a delegate can change while the release serves.
@@ -45,13 +53,13 @@ func CurrentDomains(entries []string) []string {
 // ForgetFormerDomain returns the entries of Spec.Domains without the former one for an address.
 func ForgetFormerDomain(entries []string, address string) []string {
 	return slices.DeleteFunc(slices.Clone(entries), func(entry string) bool {
-		r, _, _, ok := parseFormer(entry)
-		return ok && r.Address() == address
+		e, ok := parseFormer(entry)
+		return ok && e.rule.Address() == address
 	})
 }
 
-// PreviousDomains returns the Domains that a spec has while its fallback serves: the former ones, and the
-// current ones for all other addresses. The caller must not modify them.
+// PreviousDomains returns the Domains that a spec has while its fallback serves: the former ones, and the current
+// ones for all other addresses, except those that the release has added. The caller must not modify them.
 func PreviousDomains(spec *appspec.Spec) []string {
 	out := CurrentDomains(spec.Domains)
 	if len(out) == len(spec.Domains) || !spec.HasFallback() {
@@ -61,13 +69,22 @@ func PreviousDomains(spec *appspec.Spec) []string {
 	wantFrom := strconv.FormatUint(spec.Fallback.From, 10)
 	wantRelease := []string{strconv.FormatUint(lastingID(previous), 10), strconv.FormatUint(previous.ReleaseID(), 10)}
 	var former []string
-	for _, entry := range spec.Domains[:min(len(spec.Domains), 2*domain.MaxRules)] {
-		if r, from, release, ok := parseFormer(entry); ok && (from == wantFrom || slices.Contains(wantRelease, release)) {
-			former = append(former, r.String())
-			out = slices.DeleteFunc(out, func(text string) bool { address, _, _ := strings.Cut(text, " "); return address == r.Address() })
+	for _, entry := range spec.Domains[:min(len(spec.Domains), 3*domain.MaxRules)] {
+		e, ok := parseFormer(entry)
+		if !ok || e.from != wantFrom && !slices.Contains(wantRelease, e.release) {
+			continue
 		}
+		if !e.isAbsent {
+			former = append(former, e.rule.String())
+		}
+		out = slices.DeleteFunc(out, func(text string) bool { address, _, _ := strings.Cut(text, " "); return address == e.rule.Address() })
 	}
 	return append(former, out...)
+}
+
+// HasDomain reports whether the latest release of a spec or its fallback has a rule for an address.
+func HasDomain(spec *appspec.Spec, address string) bool {
+	return domain.Index(domain.Rules(spec.Domains), address) >= 0 || domain.Index(domain.Rules(PreviousDomains(spec)), address) >= 0
 }
 
 // Previous is Spec.Previous with the PreviousDomains.
@@ -95,9 +112,15 @@ func KeepFormerDomains(before, next *appspec.Spec) []string {
 	if id == lastingID(*next) { // the rules must not return when next is the fallback
 		id = previous.ReleaseID()
 	}
-	for _, r := range domain.Rules(had) {
+	tie, former, current := fmt.Sprintf("%s%d.%d", formerOption, next.Fallback.From, id), domain.Rules(had), domain.Rules(out)
+	for _, r := range former {
 		if !slices.Contains(out, r.String()) {
-			out = append(out, fmt.Sprintf("%s%s%d.%d", r, formerOption, next.Fallback.From, id))
+			out = append(out, r.String()+tie)
+		}
+	}
+	for _, r := range current {
+		if r.FromFile && domain.Index(former, r.Address()) < 0 {
+			out = append(out, r.Address()+absentOption+tie)
 		}
 	}
 	return out

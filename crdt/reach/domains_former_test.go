@@ -10,7 +10,7 @@ import (
 )
 
 func FuzzFormerDomains(f *testing.F) {
-	f.Add("a.test file\na.test hsts file former=2.7\nb.test former=3.\n former=2")
+	f.Add("a.test file\na.test hsts file former=2.7\nb.test former=3.\n former=2\na.test absent former=2.7")
 	f.Fuzz(func(t *testing.T, text string) {
 		s := appspec.Spec{Domains: strings.Split(text, "\n")}
 		s.Fallback = appspec.Fallback{From: 2, For: s.ReleaseID()}
@@ -21,7 +21,7 @@ func FuzzFormerDomains(f *testing.F) {
 		}
 		for _, entry := range s.Domains {
 			if _, counts := domain.Parse(entry); counts && isFormer(entry) {
-				t.Errorf("an older node would serve %q", entry)
+				t.Errorf("a reader without former domains would serve %q", entry)
 			}
 		}
 	})

@@ -25,7 +25,7 @@ func WithServedPorts(s Claims, spec appspec.Spec) appspec.Spec {
 	}
 	previous := spec
 	previous.Expose = spec.Fallback.Expose
-	if serving := findServing(s, &spec); serving.IsOnlyFallback() && serving.IsReady && len(IngressPorts(&previous)) > 0 {
+	if serving := findServing(s, &spec); serving.IsOnlyFallback() && serving.IsReady {
 		return previous
 	}
 	return spec

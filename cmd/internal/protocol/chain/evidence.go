@@ -20,7 +20,6 @@ import (
 	"github.com/formthefog/formation/crdt/variable"
 	"github.com/formthefog/formation/fogvm/confidential/attest"
 	"github.com/formthefog/formation/fogvm/confidential/custody"
-	"github.com/formthefog/formation/internal/domain"
 	"github.com/formthefog/formation/internal/lists"
 	"github.com/formthefog/formation/store/run"
 )
@@ -140,7 +139,7 @@ func (k *checker) checkGrant(g *appspec.Grant) {
 func (k *checker) checkConnection(c *Chain, spec *appspec.Spec) {
 	isSigned := c.Site != nil && slices.ContainsFunc(c.Evidence, func(e custody.Evidence) bool { return c.Site.IsSignedBy(e.GuestKey) })
 	site := k.want.Site
-	isItsName := names.IsSiteOf(site, spec.Name, spec.Owner) || domain.Index(domain.Rules(reach.PreviousDomains(spec)), site) >= 0
+	isItsName := names.IsSiteOf(site, spec.Name, spec.Owner) || reach.HasDomain(spec, site)
 	switch {
 	case k.fails("site's signature", c.Site != nil && !isSigned, KindSite, "no guest with evidence has signed the site's TLS key"):
 	case site == "" && c.Site != nil:

@@ -104,7 +104,7 @@ func (b *Base) loadGiveUp(ctx context.Context, c *client.Client, st *State) erro
 		_, hasOwnSecrets := v.ReleaseSecrets(&previous)
 		b.mustRestart = !hasOwnSecrets
 	}
-	domains, err := ReviveFormerDomains(ctx, c, st.Spec, st.Author.Instances())
+	domains, err := reviveFormerDomains(ctx, c, st.Spec, st.Author.Instances())
 	if err != nil {
 		return err
 	}

@@ -40,11 +40,18 @@ func PlanDomains(ctx context.Context, c *client.Client, e owndomain.Edit, spec a
 	return domains, nil
 }
 
-// ReviveFormerDomains returns the domains of a spec whose fallback becomes its release. Those that another instance
+// reviveFormerDomains returns the domains of a spec whose fallback becomes its release. Those that another instance
 // has meanwhile stay there.
-func ReviveFormerDomains(ctx context.Context, c *client.Client, spec appspec.Spec, mine []appspec.Spec) ([]string, error) {
+func reviveFormerDomains(ctx context.Context, c *client.Client, spec appspec.Spec, mine []appspec.Spec) ([]string, error) {
 	previous, _ := spec.Previous()
-	return PlanDomains(ctx, c, owndomain.Edit{Restore: domain.Rules(appinfo.MissingFrom(reach.PreviousDomains(&spec), spec.Domains))}, previous, mine)
+	had := reach.PreviousDomains(&spec)
+	e := owndomain.Edit{Restore: domain.Rules(appinfo.MissingFrom(had, spec.Domains))}
+	for _, r := range domain.Rules(spec.Domains) {
+		if domain.Index(domain.Rules(had), r.Address()) < 0 {
+			e.Remove = append(e.Remove, r.Address())
+		}
+	}
+	return PlanDomains(ctx, c, e, previous, mine)
 }
 
 // warnDomainPassword warns about each plain public port that new domains put behind the site's password.

@@ -1,6 +1,7 @@
 package edit_test
 
 import (
+	"slices"
 	"strings"
 	"testing"
 
@@ -9,10 +10,12 @@ import (
 	"github.com/formthefog/formation/cmd/internal/owner/app/ship"
 	"github.com/formthefog/formation/cmd/internal/owner/app/ship/shiptest"
 	"github.com/formthefog/formation/cmd/internal/owner/conn/client/clienttest"
+	"github.com/formthefog/formation/cmd/internal/owner/pack/packer"
 	"github.com/formthefog/formation/cmd/internal/protocol/sitepass"
 	"github.com/formthefog/formation/cmd/internal/protocol/text/progress"
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/appspec"
+	"github.com/formthefog/formation/crdt/reach"
 	"github.com/formthefog/formation/internal/domain"
 )
 
@@ -74,6 +77,38 @@ func TestTheFallbackKeepsTheDomainsOfItsFile(t *testing.T) {
 	if len(r.Spec().Domains) != 1 {
 		t.Errorf("former domains outlast their release: %q", r.Spec().Domains)
 	}
+}
+
+func TestAReleaseOpensNothingOfThePreviousOne(t *testing.T) {
+	r := shiptest.NewReleases(t)
+	expect := func(when string, want ...string) {
+		t.Helper()
+		served := reach.AsServed(r.State.View(), r.Spec())
+		var got []string
+		for _, p := range reach.PublicPorts(&served) {
+			got = append(got, p.String())
+		}
+		if got = append(got, served.Domains...); !slices.Equal(got, want) {
+			t.Fatalf("%s, visitors reach %q, want %q; the spec has %q", when, got, want, r.Spec().Domains)
+		}
+	}
+	shipOpen := func(files string) {
+		var public packer.Overrides
+		must(t, public.Add("public", "80"))
+		file := owndomain.Edit{HasFile: true, File: domain.Rules([]string{"shop.test"})}
+		r.Ship(files, ship.Request{Overrides: public, Domains: file})
+	}
+	for _, files := range []string{"broken", "still broken"} {
+		shipOpen(files)
+		expect("on trial")
+		r.Claim(r.First, crdt.ReleaseState{Trial: r.Spec().Fallback.From, Undone: "it exits"})
+		expect("undone")
+	}
+	must(t, edit.SignNext(t.Context(), r.Client, r.Instance(), edit.Edit{Basis: edit.OnServing}))
+	expect("given up")
+	shipOpen("two")
+	r.BecomeReady()
+	expect("ready", "80/tcp public", "shop.test file")
 }
 
 func must(t testing.TB, err error) {

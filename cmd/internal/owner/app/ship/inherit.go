@@ -120,9 +120,8 @@ func FindLastHolder(all []Source, d domain.Rule) int {
 // findSources finds the request's predecessors, the last instance of the same name, and the last one of each new domain.
 func (h *Inheritance) findSources(ctx context.Context) error {
 	p, r := h.plan, h.plan.request
-	had := domain.Rules(reach.PreviousDomains(&p.Before))
 	gained := slices.DeleteFunc(slices.Concat(r.Draft.Domains, r.Domains.File, r.Domains.Ensure), func(d domain.Rule) bool {
-		return d.Redirect != "" || domain.Index(had, d.Address()) >= 0
+		return d.Redirect != "" || reach.HasDomain(&p.Before, d.Address())
 	})
 	if (!p.IsNew() || r.IsNameRandom) && len(r.Predecessors)+len(gained) == 0 {
 		return nil

@@ -97,7 +97,7 @@ func signChange(ctx context.Context, c *client.Client, i api.Instance, e owndoma
 	}
 	for _, r := range e.Set {
 		for _, other := range au.Instances() {
-			if move && other.ID != i.ID && domain.Index(domain.Rules(reach.PreviousDomains(&other)), r.Address()) >= 0 {
+			if move && other.ID != i.ID && reach.HasDomain(&other, r.Address()) {
 				if other.Labels[sitepass.Label] != "" && before.Labels[sitepass.Label] == "" {
 					return usererr.Errorf(api.ExitFailed, "%s is behind the password of %s, and %s has none; nothing was changed", r.Address(), other.Name, before.Name).
 						Hint("to keep it protected, first run: {form site password set %s}", before.Name).
