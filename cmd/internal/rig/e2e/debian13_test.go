@@ -72,7 +72,7 @@ func TestE2EDebian13(t *testing.T) {
 		app := t.TempDir()
 		writeProjectFile(t, filepath.Join(app, "Formfile"), "NAME app\nNOCOPY\nENTRYPOINT [\"sleep\", \"infinity\"]\n")
 		shipAsReleased := func() {
-			f.bin = programsOf(t, "0381f0be")
+			f.bin = programsOf(t, lastRelease)
 			f.as(node).must("ship", app, "--replicas", "1", "--wait")
 			f.bin = today
 		}
