@@ -107,8 +107,13 @@ func (a *agent) beginWriting(cfg guestwire.Config) error {
 	merged := lists.Filter(mounted, func(name string) bool {
 		return slices.ContainsFunc(cfg.Data.Seeds, func(s run.Seed) bool { return s.Target == name })
 	})
+	var carried []string
+	for _, s := range cfg.Data.Seeds {
+		carried = append(carried, lists.Map(s.Carry, func(c run.Carry) string { return c.From })...)
+	}
 	disk, hidden, err := written.Begin(guestwire.DiskHome, written.Setup{
-		Ephemeral: cfg.Ephemeral, Mounted: mounted, Merged: merged, Workdir: cfg.Workdir, Entrypoint: cfg.Entrypoint, RefusesConflicts: cfg.RefusesConflicts,
+		Ephemeral: cfg.Ephemeral, Mounted: mounted, Merged: merged, Carried: carried,
+		Workdir: cfg.Workdir, Entrypoint: cfg.Entrypoint, RefusesConflicts: cfg.RefusesConflicts,
 	})
 	if _, conflicts := errors.AsType[written.ConflictError](err); conflicts || errors.Is(err, written.ErrFitAgain) {
 		return err

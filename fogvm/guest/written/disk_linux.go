@@ -24,6 +24,7 @@ type Setup struct {
 	Ephemeral  []string // the owner gives these up at each new pack
 	Mounted    []string // volumes and other mounts, which hide the disk's files
 	Merged     []string // those of Mounted that show the owner's local files, and get no copy of the disk's
+	Carried    []string // a seed takes over the disk's changes below these, so deletions there must stay known
 	Workdir    string   // "" means the root
 	Entrypoint []string
 	Root       string // where the overlay is mounted; "" means the root
@@ -31,8 +32,8 @@ type Setup struct {
 	RefusesConflicts bool
 }
 
-// ErrFitAgain means that the release has other ephemeral paths than Fit knew of. The next Fit knows them.
-var ErrFitAgain = errors.New("the release has other ephemeral paths")
+// ErrFitAgain means that the release has other ephemeral or carried paths than Fit knew of. The next Fit knows them.
+var ErrFitAgain = errors.New("the release has other ephemeral or carried paths")
 
 // ConflictError lists the data at paths that a new pack changes.
 type ConflictError []string
@@ -61,9 +62,9 @@ func Begin(home string, s Setup) (_ *Disk, hidden []string, err error) {
 	if err != nil {
 		return nil, nil, err
 	}
-	f.Ephemeral = s.Ephemeral
+	f.Ephemeral, f.Carried = s.Ephemeral, s.Carried
 	if next := f.Next; next != nil {
-		if !slices.Equal(next.Ephemeral, s.Ephemeral) {
+		if !next.fitsSetupOf(f.record) {
 			if err := f.save(home); err != nil {
 				return nil, nil, err
 			}

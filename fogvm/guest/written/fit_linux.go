@@ -48,7 +48,7 @@ func Fit(home string, pack Pack) (isOtherPack bool, err error) {
 	case err != nil, f.Pack == pack.Name && f.Next == nil:
 		return false, err
 	case f.Next == nil:
-	case f.Next.Pack == pack.Name && slices.Equal(f.Next.Ephemeral, f.Ephemeral):
+	case f.Next.Pack == pack.Name && f.Next.fitsSetupOf(f.record):
 		return true, markUnfit(f.takeSteps(f.Next.Steps))
 	default: // no program has run with that pack
 		if err := f.undoSteps(f.Next.Steps); err != nil {

@@ -33,7 +33,7 @@ type planner struct {
 // plan leaves an entry in place if it cannot judge it.
 func plan(f files, pack Pack) (*fitting, error) {
 	p := &planner{files: f, seen: make(pathSet, len(f.Covered)), gone: pathSet{}}
-	p.next = &fitting{Pack: pack.Name, Layers: pack.layerIDs(), Ephemeral: f.Ephemeral, Covered: map[string]original{}}
+	p.next = &fitting{Pack: pack.Name, Layers: pack.layerIDs(), Ephemeral: f.Ephemeral, Carried: f.Carried, Covered: map[string]original{}}
 	own, err := readOwnLayers(f.home)
 	p.check(err)
 	var newLayers []tree
@@ -303,6 +303,9 @@ func (p *planner) dropLeftover(name string) error {
 	}
 	if theirs, err := p.pack.findDirectly(name); theirs != nil || err != nil {
 		return err
+	}
+	if isWithin(name, p.Carried) && (own.isWhiteout() || own.IsDir() && !own.isTransparent()) {
+		return nil
 	}
 	if own.IsDir() {
 		p.dropCaches(name)

@@ -10,6 +10,7 @@ import (
 	"io/fs"
 	"os"
 	"path/filepath"
+	"slices"
 )
 
 // Names in the folder of a disk.
@@ -39,8 +40,8 @@ type record struct {
 	Compared int64
 	// Witness is the data that the last search has found. The next search starts there.
 	Witness string
-	// Ephemeral and Mounted are from the last Setup.
-	Ephemeral, Mounted []string
+	// These are from the last Setup.
+	Ephemeral, Carried, Mounted []string
 	// Places and User are those of the last start.
 	Places  places
 	User    User
@@ -57,11 +58,17 @@ type fitting struct {
 	Pack      string
 	Layers    []string
 	Ephemeral []string
+	Carried   []string
 	Steps     []step
 	Conflicts []string // data that hides a changed file of the pack
 	Doubts    []string // data that hides a file of the pack, which may have changed
 	// Covered has the changes to record.Covered. A zero value removes an entry.
 	Covered map[string]original
+}
+
+// fitsSetupOf reports whether the fitting was planned with the paths that r has from the last Setup.
+func (f *fitting) fitsSetupOf(r *record) bool {
+	return slices.Equal(f.Ephemeral, r.Ephemeral) && slices.Equal(f.Carried, r.Carried)
 }
 
 // original describes an entry of the pack.

@@ -201,3 +201,20 @@ func TestAnEditThatRestoresSizeAndTimeIsData(t *testing.T) {
 		})
 	}
 }
+
+// A seed would otherwise bring back the files that the app has deleted from a stored writable copy.
+func TestDeletionsStayKnownWhereASeedCarriesTheChangesOver(t *testing.T) {
+	m := newMachine(t, needMounts(t))
+	m.start(m.build("put app/main v1; put app/gone x; put lib/gone x"), "")
+	m.run("rm app/gone lib/gone")
+	m.stop()
+	m.setup.Carried = []string{"/app"}
+	m.start(m.build("put code/main v2"), "")
+	for name, want := range map[string]bool{"/app/gone": true, "/lib/gone": false} {
+		e, err := m.disk.upper.findDirectly(name)
+		check(t, err)
+		if isKnown := e != nil && e.isWhiteout(); isKnown != want {
+			t.Errorf("the deletion of %s is known: %v, want %v", name, isKnown, want)
+		}
+	}
+}
