@@ -31,8 +31,7 @@ func refuseSeveralTries(ctx context.Context, c *client.Client, st *edit.State, c
 			continue
 		}
 		if refusal == nil {
-			refusal = usererr.Errorf(api.ExitFailed, "%d releases of %s have failed in a row, and each may have changed its data; nothing was changed",
-				len(tries), i.Name)
+			refusal = usererr.Errorf(api.ExitFailed, "several releases of %s have failed in a row, and each may have changed its data; nothing was changed", i.Name)
 		}
 		replica := i.Name
 		if len(i.Replicas) > 1 {
