@@ -150,6 +150,28 @@ func TestAConflictThatTheNewGuestFindsHasOnlyItsOwnHints(t *testing.T) {
 	}
 }
 
+// crashAlways lets every release crash from now on. readyAt is when the VM was ready, or 0 if it never was.
+func (h *writingHome) crashAlways(readyAt int64) {
+	claims := h.daemon.claims
+	h.daemon.word = api.StatusFailure
+	h.daemon.claims = func(s appspec.Spec) []crdt.Claim {
+		list := claims(s)
+		list[0].Phase, list[0].Ready, list[0].ReadyAt, list[0].Release.CrashLoop = crdt.ClaimUnhealthy, false, readyAt, true
+		return list
+	}
+}
+
+func TestAFailedRollbackFromAReleaseThatNeverServedNamesTheData(t *testing.T) {
+	h := newWritingHome(t)
+	h.shipWeb("app:1", api.ExitOK)
+	h.shipWeb("app:2", api.ExitOK)
+	h.writeData("web")
+	h.crashAlways(0)
+	if talk := h.wantMessage("rollback shop-web --wait", api.ExitFailed, "form rollback shop-web --volumes"); strings.Contains(talk, "--release 2") {
+		t.Errorf("the error leads to the release that never served:\n%s", talk)
+	}
+}
+
 func TestAFailedRollbackNamesItsReleases(t *testing.T) {
 	const withData = "form rollback shop-web --release 1 --volumes"
 	for _, isUndone := range []bool{true, false} {
@@ -161,14 +183,9 @@ func TestAFailedRollbackNamesItsReleases(t *testing.T) {
 			second, wants := h.service("web"), []string{withData, "the previous release serves", "gives up its latest release"}
 			if isUndone {
 				h.undoNextRelease(false)
-			} else { // release 2 does not serve, so the nodes have nothing to return to
-				claims := h.daemon.claims
-				h.daemon.word, wants = api.StatusFailure, []string{withData, "with the present data: form rollback shop-web --release 2\n"}
-				h.daemon.claims = func(s appspec.Spec) []crdt.Claim {
-					list := claims(s)
-					list[0].Phase, list[0].Ready, list[0].Release.CrashLoop = crdt.ClaimUnhealthy, false, true
-					return list
-				}
+			} else { // release 2 no longer serves, so the nodes have nothing to return to
+				h.crashAlways(2)
+				wants = []string{withData, "with the present data: form rollback shop-web --release 2\n"}
 			}
 			h.wantMessage("rollback shop-web --wait", api.ExitFailed, wants...)
 			if isUndone {

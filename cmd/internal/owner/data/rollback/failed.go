@@ -84,6 +84,9 @@ func explainFailure(ctx context.Context, c *client.Client, id string, hadVolumes
 	}
 	f, ok := findFailedRollback(st)
 	if !ok {
+		if failsAfterGivingUp(st) && appinfo.HasData(st.Instance) && !hadVolumes {
+			e.Hint("to return to the data from before the failed release too: {form rollback %s --volumes}", st.Instance.Name)
+		}
 		return err
 	}
 	i, isConflict := f.instance, appinfo.IsUndoneForConflict(f.instance)
