@@ -3,10 +3,12 @@ package p2p
 import (
 	"context"
 
-	"github.com/formthefog/formation/p2p/exchange"
 	bitswap "github.com/ipfs/boxo/exchange"
+	blocks "github.com/ipfs/go-block-format"
 	"github.com/ipfs/go-cid"
 	"github.com/libp2p/go-libp2p/core/peer"
+
+	"github.com/formthefog/formation/p2p/exchange"
 )
 
 // These methods expose package exchange, on admitted connections only. They return ErrNoBlocks if
@@ -34,6 +36,14 @@ func (n *Node) Session(ctx context.Context, from []peer.ID) (bitswap.Fetcher, er
 		return nil, ErrNoBlocks
 	}
 	return n.blocks.Session(ctx, from)
+}
+
+// GetBlock asks the peers in from for one block until ctx ends.
+func (n *Node) GetBlock(ctx context.Context, from []peer.ID, c cid.Cid) (blocks.Block, error) {
+	if n.blocks == nil {
+		return nil, ErrNoBlocks
+	}
+	return n.blocks.GetBlock(ctx, from, c)
 }
 
 // Bulk opens a bulk stream to one peer.

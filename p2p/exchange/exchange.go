@@ -15,6 +15,7 @@ import (
 	"github.com/ipfs/boxo/bitswap/network/bsnet"
 	"github.com/ipfs/boxo/blockstore"
 	"github.com/ipfs/boxo/exchange"
+	blocks "github.com/ipfs/go-block-format"
 	"github.com/ipfs/go-cid"
 	"github.com/libp2p/go-libp2p/core/host"
 	"github.com/libp2p/go-libp2p/core/network"
@@ -191,6 +192,32 @@ func (e *Exchange) Session(ctx context.Context, from []peer.ID) (exchange.Fetche
 	}
 	dials.Wait()
 	return bs.NewSession(ctx), nil
+}
+
+// askAgainAfter is how long GetBlock waits before it asks again.
+const askAgainAfter = 2 * time.Second
+
+// GetBlock asks the peers in from for one block until ctx ends. A session repeats an unanswered want only after half a
+// minute, so new sessions replace it.
+func (e *Exchange) GetBlock(ctx context.Context, from []peer.ID, c cid.Cid) (blocks.Block, error) {
+	for {
+		block, err := e.askOnce(ctx, from, c)
+		if !errors.Is(err, context.DeadlineExceeded) || ctx.Err() != nil {
+			return block, err
+		}
+	}
+}
+
+func (e *Exchange) askOnce(ctx context.Context, from []peer.ID, c cid.Cid) (blocks.Block, error) {
+	ctx, end := context.WithCancel(ctx)
+	defer end()
+	session, err := e.Session(ctx, from)
+	if err != nil {
+		return nil, err
+	}
+	ctx, cancel := context.WithTimeout(ctx, askAgainAfter)
+	defer cancel()
+	return session.GetBlock(ctx, c)
 }
 
 // Stats returns the counters.

@@ -116,11 +116,7 @@ func (c *Client) ReadRoot(ctx context.Context, s *store.Store, id, of cid.Cid) (
 		})
 	}
 	g.Wait()
-	session, err := node.Session(ctx, from)
-	if err != nil {
-		return nil, nil, err
-	}
-	block, err := session.GetBlock(ctx, id)
+	block, err := node.GetBlock(ctx, from, id)
 	if err != nil {
 		return nil, nil, err
 	}
