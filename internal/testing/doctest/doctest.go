@@ -156,7 +156,7 @@ func Resolve(root *cobra.Command, args []string, kind Kind) error {
 		err = cmd.ParseFlags(args)
 	} else {
 		err = cmd.Flags().ParseAll(args, func(*pflag.Flag, string) error { return nil })
-		if err != nil && strings.HasPrefix(err.Error(), "flag needs an argument") {
+		if errors.As(err, new(*pflag.ValueRequiredError)) {
 			err = nil // a sentence may name a flag without its value
 		}
 	}
