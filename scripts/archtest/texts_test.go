@@ -23,7 +23,6 @@ var textSearches = map[string]string{
 	"fogvm/vmhost/internal/guestnet DialTCP":            "gVisor keeps only the text of its error",
 	"cmd/internal/owner/project/compose":                "the compose library names keys only in texts",
 	"fogvm/vmhost/internal/shimwire Open":               "a shim from before version bac285a6 gives no codes",
-	"internal/testing/doctest Resolve":                  "pflag has no type for the error",
 	"cmd/internal/node/report/doctor hasText":           "libp2p keeps only the texts of some transports' errors",
 	"cmd/internal/protocol/wellknown unreachable":       "a Reason of crypto/x509 is a number, not a text",
 	"cmd/internal/protocol/api Err":                     "it separates the hint from a stream's error",
