@@ -138,7 +138,7 @@ func ServedDomains(s Claims, spec appspec.Spec) []string {
 
 // AsServed returns spec with the ports and domains that ingress nodes serve now.
 func AsServed(s Claims, spec appspec.Spec) appspec.Spec {
-	served := WithServedPorts(s, spec)
+	served := withServedPorts(s, spec)
 	served.Domains = ServedDomains(s, spec)
 	if len(served.Domains) > 0 && len(CurrentDomains(spec.Domains)) == 0 && len(IngressPorts(&spec)) == 0 {
 		// The previous public ports stay closed, but the former domains need their web port.

@@ -17,16 +17,26 @@ func findServing(s Claims, spec *appspec.Spec) appspec.Serving {
 	return appspec.FindServing(spec.Pack, spec.Fallback.Pack, replicas)
 }
 
-// WithServedPorts returns spec with the ports that its ready replicas have. These are the previous
-// release's until the new one is ready, unless the new one has no public port.
-func WithServedPorts(s Claims, spec appspec.Spec) appspec.Spec {
+// withServedPorts returns spec with the ports that its replicas have. These are the previous release's while that is
+// ready and the new one is not, and after the new one is undone.
+func withServedPorts(s Claims, spec appspec.Spec) appspec.Spec {
+	return withPreviousPorts(s, spec, func(serving appspec.Serving) bool { return serving.IsReady || serving.Undone != "" })
+}
+
+// WithExpectedPorts returns spec with the ports that it has once a trial has succeeded. These are the previous
+// release's only after the new one is undone.
+func WithExpectedPorts(s Claims, spec appspec.Spec) appspec.Spec {
+	return withPreviousPorts(s, spec, func(serving appspec.Serving) bool { return serving.Undone != "" })
+}
+
+// withPreviousPorts gives spec its fallback's ports if only that serves, and applies agrees. A release without a public
+// port closes the previous ones for good.
+func withPreviousPorts(s Claims, spec appspec.Spec, applies func(appspec.Serving) bool) appspec.Spec {
 	if slices.Equal(spec.Expose, spec.Fallback.Expose) || !spec.HasFallback() || len(IngressPorts(&spec)) == 0 {
 		return spec
 	}
-	previous := spec
-	previous.Expose = spec.Fallback.Expose
-	if serving := findServing(s, &spec); serving.IsOnlyFallback() && serving.IsReady {
-		return previous
+	if serving := findServing(s, &spec); serving.IsOnlyFallback() && applies(serving) {
+		spec.Expose = spec.Fallback.Expose
 	}
 	return spec
 }

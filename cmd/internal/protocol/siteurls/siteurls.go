@@ -104,6 +104,7 @@ func ofView(s *crdt.View, zone string) map[string][]api.PublicURL {
 	return OfSpecs(func() []appspec.Spec {
 		specs := slices.Clone(s.Instances())
 		for i := range specs {
+			specs[i] = reach.WithExpectedPorts(s, specs[i])
 			specs[i].Domains = reach.ServedDomains(s, specs[i])
 		}
 		return specs

@@ -11,10 +11,14 @@ import (
 	"github.com/formthefog/formation/cmd/internal/owner/app/ship/shiptest"
 	"github.com/formthefog/formation/cmd/internal/owner/conn/client/clienttest"
 	"github.com/formthefog/formation/cmd/internal/owner/pack/packer"
+	"github.com/formthefog/formation/cmd/internal/protocol/api"
 	"github.com/formthefog/formation/cmd/internal/protocol/sitepass"
+	"github.com/formthefog/formation/cmd/internal/protocol/siteurls"
 	"github.com/formthefog/formation/cmd/internal/protocol/text/progress"
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/appspec"
+	"github.com/formthefog/formation/crdt/names"
+	"github.com/formthefog/formation/crdt/nodelabel"
 	"github.com/formthefog/formation/crdt/reach"
 	"github.com/formthefog/formation/internal/domain"
 )
@@ -109,6 +113,28 @@ func TestAReleaseOpensNothingOfThePreviousOne(t *testing.T) {
 	shipOpen("two")
 	r.BecomeReady()
 	expect("ready", "80/tcp public", "shop.test file")
+}
+
+func TestAnUndoneReleaseHasNoURL(t *testing.T) {
+	r := shiptest.NewReleases(t)
+	ingress := map[string]string{nodelabel.Ingress: "apps.test", nodelabel.IngressHTTP: "80"}
+	must(t, r.State.SetNode(t.Context(), crdt.Node{Addrs: r.Addrs, Labels: ingress}))
+	urls := func() []api.PublicURL { return siteurls.Cache(names.Zone)(r.State.View(), r.Spec().ID) }
+	var public packer.Overrides
+	must(t, public.Add("public", "80"))
+	r.Ship("broken", ship.Request{Overrides: public})
+	if len(urls()) != 1 {
+		t.Fatalf("a release on trial has the URLs %v, want its site", urls())
+	}
+
+	undone := crdt.ReleaseState{Trial: r.Spec().Fallback.From, Undone: "it exits"}
+	for _, isReady := range []bool{true, false} {
+		must(t, r.State.SetClaims(t.Context(), []crdt.Claim{{Instance: r.First.ID, Generation: 1, Phase: crdt.ClaimRunning, Ready: isReady,
+			Pack: r.First.Pack, SpecGeneration: r.First.Generation, Release: undone}}))
+		if served := reach.AsServed(r.State.View(), r.Spec()); len(urls()) > 0 || len(reach.PublicPorts(&served)) > 0 {
+			t.Errorf("the private release is back (ready: %v), with the URLs %v and the ports %q", isReady, urls(), served.Expose)
+		}
+	}
 }
 
 func must(t testing.TB, err error) {
