@@ -192,7 +192,11 @@ func (r *runner) play(t *testing.T, steps string) (report string, err error) {
 	if err != nil {
 		dir = t.TempDir()
 	}
-	cmd := exec.CommandContext(t.Context(), os.Args[0], "-test.run=^TestModel$", "-test.timeout=3m")
+	limit := 3 * time.Minute
+	if testtier.Raced { // twenty nodes then compute for minutes, on a core that they share with other tests
+		limit *= 5
+	}
+	cmd := exec.CommandContext(t.Context(), os.Args[0], "-test.run=^TestModel$", "-test.timeout="+limit.String())
 	cmd.Env = append(os.Environ(), folderVariable+"="+dir, downloadsVariable+"="+r.downloads, stepsVariable+"="+steps,
 		"TMPDIR="+dir, "HOME="+dir, "GOMAXPROCS=1", "GOGC=400", "GORACE=halt_on_error=1 atexit_sleep_ms=0")
 	output, err := cmd.CombinedOutput()
