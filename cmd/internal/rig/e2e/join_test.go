@@ -229,7 +229,7 @@ func TestE2EJoinPermanently(t *testing.T) {
 	})
 	c.expect("root", "form doctor", 0, "warn  mesh-names", "lead nowhere, because another interface has them too")
 	f.eventually(time.Minute, "the name of both to lead to neither", func() error {
-		_, err := c.try("alice", `! getent hosts web.dev.formation.cloud`)
+		_, err := c.try("alice", `test "$(getent hosts web.dev.formation.cloud | cut -d' ' -f1 | sort -u)" = 255.255.255.255`)
 		return err
 	})
 	c.expect("root", "form net leave; ! ip link show form1", 0, "left")
