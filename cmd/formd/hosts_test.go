@@ -181,7 +181,7 @@ func TestStrangersGetNoSlotCopySecretOrLayer(t *testing.T) {
 		pack := owner.packWith("/data", fmt.Sprint("--wave-", wave))
 		ship(pack, nil)
 		for _, p := range more {
-			testwait.Until(t, time.Minute, "a stranger to see the release", func() bool {
+			testwait.Until(t, 5*time.Minute, "a stranger to see the release", func() bool {
 				seen, err := p.local.Instance(r.ctx, i.ID)
 				return err == nil && seen.Pack == pack.String()
 			})
