@@ -23,14 +23,14 @@ func withServedPorts(s Claims, spec appspec.Spec) appspec.Spec {
 	return withPreviousPorts(s, spec, func(serving appspec.Serving) bool { return serving.IsReady || serving.Undone != "" })
 }
 
-// WithExpectedPorts returns spec with the ports that it has once a trial has succeeded. These are the previous
-// release's only after the new one is undone.
+// WithExpectedPorts returns spec with the ports to announce in URLs. These are the latest release's, also during its
+// trial, and the previous release's once the latest is undone.
 func WithExpectedPorts(s Claims, spec appspec.Spec) appspec.Spec {
 	return withPreviousPorts(s, spec, func(serving appspec.Serving) bool { return serving.Undone != "" })
 }
 
-// withPreviousPorts gives spec its fallback's ports if only that serves, and applies agrees. A release without a public
-// port closes the previous ones for good.
+// withPreviousPorts returns spec with its fallback's ports, if no replica serves the latest release and the function
+// applies returns true. If the latest release has no public port, the fallback's stay closed.
 func withPreviousPorts(s Claims, spec appspec.Spec, applies func(appspec.Serving) bool) appspec.Spec {
 	if slices.Equal(spec.Expose, spec.Fallback.Expose) || !spec.HasFallback() || len(IngressPorts(&spec)) == 0 {
 		return spec
