@@ -61,7 +61,7 @@ fresh: ## run both README commands on a bare Debian root, also as a user and fro
 test: ## run make check with the race detector, the slow tests and the end-to-end tests, as CI does
 	@scripts/test.sh $(PARTS)
 
-test-all: ## run make test and the tests that only a release needs; PARTS="source packages release servers e2e" selects
+test-all: ## run make test and the tests that only a release needs; PARTS="source packages release servers e2e apps kills" selects
 	@FORMATION_ALL=1 scripts/test.sh $(PARTS)
 
 test-servers: ## install a release on emulated servers with KVM (needs root); SUITES="bookworm trixie"

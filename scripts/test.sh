@@ -3,14 +3,14 @@
 # The last line is `N passed, N failed, N skipped`. FORMATION_ALL=1 adds the tests that only a release needs.
 #
 #   scripts/test.sh            all parts
-#   scripts/test.sh PART...    some of: source, packages, e2e; with FORMATION_ALL=1 also release and servers
+#   scripts/test.sh PART...    some of: source, packages, e2e; with FORMATION_ALL=1 also release, servers, apps and kills
 . "$(dirname "$0")/env.sh"
 . scripts/suites.sh
 exec </dev/null
 
 all=${FORMATION_ALL:-}
 [ -n "$all" ] || export FORMATION_TEST_FIXED_ADDRESSES=1 # emulated guests run faster; see CONTRIBUTING.md
-known="source packages ${all:+release servers }e2e"
+known="source packages ${all:+release servers }e2e${all:+ apps kills}"
 parts=${*:-$known}
 for part in $parts; do
 	[[ " $known " == *" $part "* ]] || die "there is no part $part" "choose among: $known"
@@ -74,18 +74,28 @@ test_servers() {
 		run_tests servers -tags e2e,grpcnotrace -run '^TestServers' -count 1 -timeout 4h ./cmd/internal/rig/e2e/servers
 }
 
+# For a release, these end-to-end tests take as long as all others together, so they are parts of their own.
+app_tests='^TestE2E(Apps|Programs)$'
+kill_tests='^TestE2E(CopiesOf.*|SiteSurvivesEveryFault)$'
+
+# run_end_to_end NAME ARGS... runs the end-to-end tests that the arguments select.
+run_end_to_end() {
+	local options=(-parallel 4 -timeout 55m)
+	# A release's tests build and boot for minutes, and time out without a core each. They run the programs in bin/,
+	# so -race checks little more than the tests themselves.
+	[ -z "$all" ] || options=("${race[@]}" -p 1 -parallel $(($(nproc) < 4 ? $(nproc) : 4)) -timeout 4h)
+	FORMATION_BASE=$BASE_CAR run_tests "$1" -tags e2e,grpcnotrace -count 1 "${options[@]}" "${@:2}" ./cmd/internal/rig/e2e/...
+}
+
 test_end_to_end() {
-	local limit=55m timed= at_once=4
+	local others= timed='^TestE2EConsoleAtScale$' # for a release it must meet its times, so nothing may run beside it
 	step web-tools bash -c install_web_tools
 	step servers scripts/servers.sh "$FORMATION_SERVERS"
 	if [ -n "$all" ]; then
-		(($(nproc) >= at_once)) || at_once=$(nproc) # a release's tests build and boot for minutes, and time out without a core each
-		limit=5h timed='^TestE2EConsoleAtScale$' # it must meet its times, so no other package may run beside it
 		FORMATION_BASE=$BASE_CAR run_tests timed -tags e2e,grpcnotrace -run "$timed" -count 1 ./cmd/internal/rig/e2e
+		others="$timed|$app_tests|$kill_tests"
 	fi
-	# These tests run the programs in bin/, so -race would check little more than the tests themselves.
-	FORMATION_BASE=$BASE_CAR \
-		run_tests e2e -tags e2e,grpcnotrace -run '^TestE2E' -skip "$timed" -count 1 ${all:+"${race[@]}"} -parallel "$at_once" -timeout $limit ./cmd/internal/rig/e2e/...
+	run_end_to_end e2e -run '^TestE2E' -skip "$others"
 }
 
 scripts/setup.sh test
@@ -111,4 +121,6 @@ if { wants release || wants servers; } && build_release; then
 	if wants servers; then test_servers; fi
 fi
 if wants e2e; then test_end_to_end; fi
+if wants apps; then run_end_to_end apps -run "$app_tests"; fi
+if wants kills; then run_end_to_end kills -run "$kill_tests"; fi
 finish_counting
