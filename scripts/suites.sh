@@ -113,13 +113,17 @@ list_packages() { go list ./cmd/form ./cmd/internal/node/replicas/reconcile ./fo
 # run_raced_tests runs the packages that do not only compute. They are compiled first, so that no
 # compiler makes a test miss a deadline.
 run_raced_tests() {
-	local packages at_once limit=40m
-	# The quick tests wait much of the time. Some slow tests measure speed, and need a core.
-	at_once=$(($(nproc) + 2))
-	[ -z "${FORMATION_ALL:-}" ] || at_once=$(nproc) limit=3h
+	local packages options=("${race[@]}" -parallel 4 -skip '^TestModel$')
 	mapfile -t packages < <(list_packages | grep -Ev "$computing")
 	step compile-with-race env GOEXPERIMENT=$race_experiment go list "${race[@]}" -export -test -deps -f '{{""}}' "${packages[@]}"
-	run_tests raced "${race[@]}" -p "$at_once" -parallel 4 -timeout $limit -skip '^TestModel$' "${packages[@]}"
+	if [ -z "${FORMATION_ALL:-}" ]; then
+		run_tests raced "${options[@]}" -p $(($(nproc) + 2)) -timeout 40m "${packages[@]}" # the quick tests wait much of the time
+		return
+	fi
+	# Some slow tests measure speed, and need a core. Whole nodes with the detector miss their deadlines beside any VM.
+	run_tests raced-nodes "${options[@]}" -timeout 3h ./cmd/formd
+	mapfile -t packages < <(printf '%s\n' "${packages[@]}" | grep -v '/cmd/formd$')
+	run_tests raced "${options[@]}" -p "$(nproc)" -timeout 3h "${packages[@]}"
 }
 
 # The model test only computes, so -race would leave it a tenth of its sequences.
@@ -141,9 +145,11 @@ run_slow_tests() {
 	run_tests slow -p "$(nproc)" -parallel 4 -timeout 40m -run "${left[@]}"
 }
 
-# run_many_tests runs the packages whose tests make hundreds of runs for a release; see testtier.Many.
+# run_many_tests runs the tests of those files that make hundreds of runs for a release; see testtier.Many.
 run_many_tests() {
-	local packages
-	mapfile -t packages < <(grep -rlE --include='*_test.go' 'testtier\.(Need)?Many\(' ./*/ | xargs dirname | sort -u)
-	run_tests many -p "$(nproc)" -timeout 1h "${packages[@]}"
+	local files packages tests
+	mapfile -t files < <(grep -rlE --include='*_test.go' 'testtier\.(Need)?Many\(' ./*/)
+	mapfile -t packages < <(dirname "${files[@]}" | sort -u)
+	tests=$(sed -nE 's/^func (Test\w+)\(t .*/\1/p' "${files[@]}" | paste -sd '|')
+	run_tests many -p "$(nproc)" -timeout 1h -run "^($tests)\$" "${packages[@]}"
 }

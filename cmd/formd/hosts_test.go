@@ -176,12 +176,12 @@ func TestStrangersGetNoSlotCopySecretOrLayer(t *testing.T) {
 	}
 	haveNothing(strangers)
 	// Two cores cannot run a hundred daemons at once, so they come in tens. Each ten sees a release.
-	for wave := 0; wave < 10 && testtier.All(); wave++ {
+	for wave := 0; wave < 10 && testtier.Many(); wave++ {
 		more := joinStrangers(10)
 		pack := owner.packWith("/data", fmt.Sprint("--wave-", wave))
 		ship(pack, nil)
 		for _, p := range more {
-			testwait.Until(t, 5*time.Minute, "a stranger to see the release", func() bool {
+			testwait.Until(t, time.Minute, "a stranger to see the release", func() bool {
 				seen, err := p.local.Instance(r.ctx, i.ID)
 				return err == nil && seen.Pack == pack.String()
 			})

@@ -35,7 +35,7 @@ func NeedAll(t testing.TB) {
 }
 
 // Many reports whether a test should make as many runs as a release needs. The race detector would turn their minutes
-// into an hour, so make test-all runs each package that calls Many or NeedMany once more without it.
+// into an hour, so make test-all runs the tests of each file that calls Many or NeedMany once more without it.
 func Many() bool { return All() && !Raced }
 
 // NeedMany skips t unless Many is true.
