@@ -10,7 +10,9 @@ failed=0
 
 # These packages run without -race. They use one goroutine, so -race would only slow them down;
 # sim/live takes ten times as long with it. None of their tests waits for the real clock.
-computing='/(sim|sim/(chance|des|gossip|live|record|regions|scenario)|crdt|crdt/(copyrules|lease|live|place|place/plan|place/plan/(explain|world)|stmt)|fogvm/confidential/custody|cmd/internal/protocol/(chain|keystore)|scripts/(archtest|modproxy|vet))$'
+computing='/(sim|sim/(chance|des|gossip|live|record|regions|scenario)|crdt|crdt/(copyrules|lease|live|place|place/plan|place/plan/(explain|world)|reach|stmt)'
+computing+='|fogvm/confidential/(attest|attest/tdx|custody)|internal/schedule|scripts/(archtest|modproxy|vet)'
+computing+='|cmd/internal/(owner/project/compose|protocol/(chain|keystore|meshpeers)))$'
 
 # The race detector makes these libraries ten times slower, and they only compute on their arguments.
 race=(-race)
