@@ -23,9 +23,8 @@ import (
 	"github.com/formthefog/formation/internal/testing/testtier"
 )
 
-// everydayApps run for every change. They use the features that no other test runs on real VMs.
-// make test-all also runs the other applications.
-var everydayApps = []string{"daemon", "full", "notes", "services", "ssh-port"}
+// everydayApps run for every change: a full disk, a volume and systemd. make test-all also runs the other applications.
+var everydayApps = []string{"full", "notes", "services"}
 
 // TestE2EApps runs real software as its users would. Each file in testdata/apps is a folder with a
 // Formfile, preceded by one step per line:

@@ -13,6 +13,7 @@ import (
 
 	"github.com/formthefog/formation/cmd/internal/owner/pack/packer"
 	"github.com/formthefog/formation/internal/testing/imagetest"
+	"github.com/formthefog/formation/internal/testing/testtier"
 )
 
 // The forge does not start unless it owns /run and may lock its memory. It answers on port 22 with what it has found.
@@ -56,6 +57,7 @@ volumes: {pages: &small {x-formation: {size: 1G}}, log: *small, saved: *small}
 // TestE2EComposeKeys shows the keys that only a guest or an ingress applies, for services with VMs of their own.
 // TestE2ESharedVM has those of a shared VM.
 func TestE2EComposeKeys(t *testing.T) {
+	testtier.NeedAll(t)
 	t.Parallel()
 	if !hasRealVMs(t) {
 		t.Skip("needs guests")

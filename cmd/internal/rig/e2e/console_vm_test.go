@@ -8,11 +8,13 @@ import (
 	"time"
 
 	"github.com/formthefog/formation/internal/testing/browsertest"
+	"github.com/formthefog/formation/internal/testing/testtier"
 )
 
 // TestE2EConsoleOnRealVMs deploys an app in the browser, and types in its terminal. It then kills the app's node,
 // through which form ui is connected too, and watches the same page show the takeover.
 func TestE2EConsoleOnRealVMs(t *testing.T) {
+	testtier.NeedAll(t) // TestE2EConsoleAfterANodesDeath has the takeover with fake VMs
 	t.Parallel()
 	if !hasRealVMs(t) {
 		t.Skip("needs guests")

@@ -68,6 +68,7 @@ func TestE2EDocs(t *testing.T) {
 
 // The tutorial takes as long as all other pages. As a subtest, it would start last and end alone.
 func TestE2ETutorial(t *testing.T) {
+	testtier.NeedAll(t) // TestE2ELine takes the same path on real VMs
 	t.Parallel()
 	runPages(t, map[string][]doctest.Command{tutorialPage: readDocsFixtures(t)[tutorialPage]})
 }

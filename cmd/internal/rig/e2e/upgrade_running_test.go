@@ -8,6 +8,7 @@ import (
 	"testing"
 
 	"github.com/formthefog/formation/fogvm/guestwire"
+	"github.com/formthefog/formation/internal/testing/testtier"
 )
 
 // Three nodes of bac285a6 are upgraded one by one under three VMs: counter writes to a volume, box is isolated, and
@@ -15,6 +16,7 @@ import (
 // release and a deletion, and the volume survives its host, whose shim is still the released one.
 // TestE2ERollingUpgrade tries more verbs on fake VMs.
 func TestE2EUpgradeUnderARunningVM(t *testing.T) {
+	testtier.NeedAll(t) // a first build of the release takes as long as ten other tests
 	t.Parallel()
 	if !hasRealVMs(t) {
 		t.Skip("needs guests")
