@@ -8,7 +8,7 @@ export GOGC=400
 count=$CACHE/bin/testcount
 failed=0
 
-# These packages run without -race. They use one goroutine, so -race would only slow them down;
+# These packages run without -race. They only compute, so -race would mostly slow them down;
 # sim/live takes ten times as long with it. None of their tests waits for the real clock.
 computing='/(sim|sim/(chance|des|gossip|live|record|regions|scenario)|crdt|crdt/(copyrules|lease|live|place|place/plan|place/plan/(explain|world)|reach|stmt)'
 computing+='|fogvm/confidential/(attest|attest/tdx|custody)|internal/schedule|scripts/(archtest|modproxy|vet)'

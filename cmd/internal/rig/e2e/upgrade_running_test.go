@@ -16,7 +16,7 @@ import (
 // release and a deletion, and the volume survives its host, whose shim is still the released one.
 // TestE2ERollingUpgrade tries more verbs on fake VMs.
 func TestE2EUpgradeUnderARunningVM(t *testing.T) {
-	testtier.NeedAll(t) // a first build of the release takes as long as ten other tests
+	testtier.NeedAll(t) // its first run compiles the released commit, with all of its libraries
 	t.Parallel()
 	if !hasRealVMs(t) {
 		t.Skip("needs guests")
