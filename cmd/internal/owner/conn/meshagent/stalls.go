@@ -24,6 +24,7 @@ type stallDetector map[wg.Key]peerTraffic
 type peerTraffic struct {
 	sent, received int64
 	looksLeft      int
+	isUnlisted     bool
 }
 
 // look reports whether a peer with recent traffic has sent nothing since the last look.
@@ -31,15 +32,22 @@ func (d *stallDetector) look(peers []wg.Status) (stalled bool) {
 	next := make(stallDetector, len(peers))
 	for _, p := range peers {
 		last := (*d)[p.Key]
-		now := peerTraffic{p.Sent, p.Received, max(last.looksLeft-1, 0)}
+		now := peerTraffic{sent: p.Sent, received: p.Received, looksLeft: max(last.looksLeft-1, 0)}
 		if p.Sent > last.sent+keepaliveSize || p.Received > last.received+keepaliveSize {
 			now.looksLeft = stallLooks
 		}
 		next[p.Key], stalled = now, stalled || now.looksLeft > 0 && p.Received == last.received
 	}
 	for key, last := range *d { // any order: entries are independent
-		if _, listed := next[key]; !listed && last.looksLeft > 1 { // it may be between two claims
-			next[key], stalled = peerTraffic{looksLeft: last.looksLeft - 1}, true
+		if _, listed := next[key]; listed || last.looksLeft == 0 {
+			continue
+		}
+		// It may be between two claims. The count begins again, because the transfer of its memory may have used it up.
+		if !last.isUnlisted {
+			last.looksLeft = stallLooks
+		}
+		if last.looksLeft > 1 {
+			next[key], stalled = peerTraffic{looksLeft: last.looksLeft - 1, isUnlisted: true}, true
 		}
 	}
 	*d = next

@@ -15,6 +15,10 @@ func TestPeerThatFallsSilentCountsAsStalledForAWhile(t *testing.T) {
 		"rrxx..r":     "..!!!!.",
 		"..sssr":      "..!!!.",
 		"k..k..":      "......",
+		// It falls silent while its memory moves, and only then is between two claims.
+		"rr....xxxxxxxxx":    "..!!!!!!!!!!!..",
+		"rr.......xxxxxxxxx": "..!!!!!!!!!!!!!!..",
+		"rr........xx":       "..!!!!!!!...",
 	} {
 		var stalls stallDetector
 		var peer wg.Status
