@@ -26,6 +26,7 @@ import (
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/appspec"
 	"github.com/formthefog/formation/crdt/stmt"
+	"github.com/formthefog/formation/internal/wakeup"
 	"github.com/formthefog/formation/store"
 	storerun "github.com/formthefog/formation/store/run"
 )
@@ -166,7 +167,7 @@ func TakeSnapshot(ctx context.Context, c *client.Client, s *store.Store, h clien
 	}
 	step := progress.Start(ctx, client.KindBackup, "saving the data of "+i.Name)
 	defer step.Done()
-	if err := DropSnapshots(ctx, c, i, from.Replica, ""); err != nil { // left by failed backups
+	if err := makeRoomForSnapshot(ctx, c, i, from.Replica); err != nil {
 		return from, err
 	}
 	// The checkpoint is kept, so that the next backup copies only the changes.
@@ -238,12 +239,32 @@ const backupPrefix = "backup-"
 // backupReadDelay is the longest time between creating a backup's checkpoint and reading it.
 const backupReadDelay = 10 * time.Second
 
+// maxSnapshots is the part of a replica's checkpoints that a burst of backups and clones may take.
+const maxSnapshots = 8
+
+// makeRoomForSnapshot deletes what earlier backups have left. If too many of those are recent, it waits until they may go.
+func makeRoomForSnapshot(ctx context.Context, c *client.Client, i api.Instance, r api.Replica) error {
+	left, err := dropOldSnapshots(ctx, c, i, r, "")
+	if err != nil || left < maxSnapshots {
+		return err
+	}
+	if !wakeup.Sleep(ctx, backupReadDelay) {
+		return ctx.Err()
+	}
+	return DropSnapshots(ctx, c, i, r, "")
+}
+
 // DropSnapshots deletes the checkpoints of earlier backups, except the one named keep ("" means the
 // latest). It also keeps very recent ones, which another backup may be about to read.
 func DropSnapshots(ctx context.Context, c *client.Client, i api.Instance, r api.Replica, keep string) error {
+	_, err := dropOldSnapshots(ctx, c, i, r, keep)
+	return err
+}
+
+func dropOldSnapshots(ctx context.Context, c *client.Client, i api.Instance, r api.Replica, keep string) (left int, _ error) {
 	list, err := checkpoints.FindNamed(ctx, c, i, r, backupPrefix)
 	if err != nil {
-		return err
+		return 0, err
 	}
 	if keep == "" {
 		for _, d := range list {
@@ -252,13 +273,14 @@ func DropSnapshots(ctx context.Context, c *client.Client, i api.Instance, r api.
 	}
 	for _, d := range list {
 		if d.Name == keep || d.Since != nil && time.Since(*d.Since) < backupReadDelay {
+			left++
 			continue
 		}
 		if err := checkpoints.Request(ctx, c, i, r, api.CheckpointRequest{Verb: api.CheckpointDrop, Name: d.Name}); err != nil {
-			return err
+			return 0, err
 		}
 	}
-	return nil
+	return left, nil
 }
 
 // addStatements adds the owner's statements about a confidential instance to its backup.
