@@ -42,7 +42,7 @@ func (d *stallDetector) look(peers []wg.Status) (stalled bool) {
 		if _, listed := next[key]; listed || last.looksLeft == 0 {
 			continue
 		}
-		// It may be between two claims. The count begins again, because the transfer of its memory may have used it up.
+		// It may be between two claims. The count begins again, because it may have been silent while its memory moved.
 		if !last.isUnlisted {
 			last.looksLeft = stallLooks
 		}

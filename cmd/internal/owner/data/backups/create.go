@@ -239,7 +239,7 @@ const backupPrefix = "backup-"
 // backupReadDelay is the longest time between creating a backup's checkpoint and reading it.
 const backupReadDelay = 10 * time.Second
 
-// maxSnapshots is the part of a replica's checkpoints that a burst of backups and clones may take.
+// maxSnapshots is how many of a replica's checkpoints backups and clones take, if they run one after another.
 const maxSnapshots = 8
 
 // makeRoomForSnapshot deletes what earlier backups have left. If too many of those are recent, it waits until they may go.
