@@ -8,7 +8,7 @@
 start_counting "$CACHE/check"
 check_source
 if [ -n "${RACE:-}" ]; then
-	start_computing_tests
+	in_background run_computing_tests
 	run_raced_tests
 	run_model_test
 else

@@ -7,6 +7,7 @@ export GORACE="atexit_sleep_ms=0 ${GORACE:-}"
 export GOGC=400
 count=$CACHE/bin/testcount
 failed=0
+background_jobs=()
 
 # These packages run without -race. They only compute, so -race would mostly slow them down;
 # sim/live takes ten times as long with it. None of their tests waits for the real clock.
@@ -32,9 +33,10 @@ start_counting() {
 	go build -o "$count" ./scripts/testcount
 }
 
-# finish_counting waits for the background job, prints the summary and exits.
+# finish_counting waits for the background jobs, prints the summary and exits.
 finish_counting() {
-	[ -z "${computing_job:-}" ] || wait "$computing_job" || failed=1
+	local job
+	for job in "${background_jobs[@]}"; do wait "$job" || failed=1; done
 	"$count" sum "$events"/*.json || failed=1
 	exit $failed
 }
@@ -50,21 +52,26 @@ run_tests() {
 	GOEXPERIMENT=$experiment "$count" go "$events/$1.json" -vet=off '-exec=env -u GOGC -u GOEXPERIMENT' "${@:2}" || failed=1
 }
 
-# start_computing_tests runs them in the background with the lowest priority. They use the CPU while
-# other tests wait, and do not make those miss a deadline. They keep the larger GOGC.
-start_computing_tests() {
-	local packages limit=90m
-	[ -z "${FORMATION_ALL:-}" ] || limit=5h # they get hardly any CPU while a release's other tests run
-	mapfile -t packages < <(go list ./... | grep -E "$computing")
+# in_background FUNCTION runs it with the lowest priority. It uses the CPU while tests wait, and does not
+# make them miss a deadline.
+in_background() {
 	(
 		trap - INT # a background job would ignore Ctrl-C
 		renice -n 19 -p "$BASHPID" >/dev/null
-		run_tests computing -exec=env -timeout $limit "${packages[@]}"
-		# One short run of sim/live still finds races in the code that drives its hosts.
-		run_tests hosts "${race[@]}" -timeout 30m -run '^TestPlayReportsViolations$' ./sim/live
+		"$1"
 		exit $failed
 	) &
-	computing_job=$!
+	background_jobs+=($!)
+}
+
+# run_computing_tests runs the packages that only compute. They keep the larger GOGC.
+run_computing_tests() {
+	local packages limit=90m
+	[ -z "${FORMATION_ALL:-}" ] || limit=5h # they get hardly any CPU while a release's other tests run
+	mapfile -t packages < <(go list ./... | grep -E "$computing")
+	run_tests computing -exec=env -timeout $limit "${packages[@]}"
+	# One short run of sim/live still finds races in the code that drives its hosts.
+	run_tests hosts "${race[@]}" -timeout 30m -run '^TestPlayReportsViolations$' ./sim/live
 }
 
 unformatted() {
@@ -90,6 +97,16 @@ install_web_tools() {
 export -f install_web_tools
 
 check_source() {
+	go build -o "$CACHE/bin/vet" ./scripts/vet
+	step gofmt bash -euo pipefail -c unformatted
+	step console-script bash -c 'install_web_tools && npm run --silent --prefix cmd/internal/owner/front/console/web check'
+	step sandbox-script npm run --silent --prefix cmd/internal/rig/e2e/testdata/e2b check
+	step tidy go mod tidy -diff
+	step vet go vet -tags e2e,grpcnotrace -vettool="$CACHE/bin/vet" ./...
+	in_background run_staticcheck
+}
+
+run_staticcheck() {
 	local goversion staticcheck
 	# staticcheck must be built by the Go that go.mod names, or it cannot read its export data.
 	goversion=$(go env GOVERSION)
@@ -99,13 +116,6 @@ check_source() {
 		GOTOOLCHAIN=$goversion GOBIN=$CACHE/bin go install honnef.co/go/tools/cmd/staticcheck@v0.8.2
 		mv "$CACHE/bin/staticcheck" "$staticcheck"
 	fi
-	go build -o "$CACHE/bin/vet" ./scripts/vet
-
-	step gofmt bash -euo pipefail -c unformatted
-	step console-script bash -c 'install_web_tools && npm run --silent --prefix cmd/internal/owner/front/console/web check'
-	step sandbox-script npm run --silent --prefix cmd/internal/rig/e2e/testdata/e2b check
-	step tidy go mod tidy -diff
-	step vet go vet -tags e2e,grpcnotrace -vettool="$CACHE/bin/vet" ./...
 	step staticcheck "$staticcheck" -tags e2e,grpcnotrace ./...
 }
 

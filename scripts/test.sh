@@ -106,7 +106,7 @@ if wants source; then check_source; fi
 if wants packages; then
 	car=store/testdata/car-js
 	[ -d $car/node_modules/@ipld/car ] || step npm npm ci --prefix $car --ignore-scripts --no-audit --no-fund
-	FORMATION_SLOW=1 start_computing_tests
+	FORMATION_SLOW=1 in_background run_computing_tests
 	[ -n "$all" ] || run_raced_tests # before any variable turns a slow test on
 	run_model_test
 fi
