@@ -52,8 +52,8 @@ run_tests() {
 	GOEXPERIMENT=$experiment "$count" go "$events/$1.json" -vet=off '-exec=env -u GOGC -u GOEXPERIMENT' "${@:2}" || failed=1
 }
 
-# in_background FUNCTION runs it with the lowest priority. It uses the CPU while tests wait, and does not
-# make them miss a deadline.
+# in_background FUNCTION starts the function with the lowest priority, so that it uses the CPU while tests wait,
+# and does not make them miss a deadline. finish_counting waits for it, and fails if it has failed.
 in_background() {
 	(
 		trap - INT # a background job would ignore Ctrl-C
@@ -96,6 +96,7 @@ install_web_tools() {
 }
 export -f install_web_tools
 
+# check_source runs the static checks. It returns while staticcheck still runs.
 check_source() {
 	go build -o "$CACHE/bin/vet" ./scripts/vet
 	step gofmt bash -euo pipefail -c unformatted
